@@ -32,62 +32,73 @@ const (
 func (fl *flight) runRounds() error {
 	idle := 0
 	for round := 0; ; round++ {
-		before := fl.arrivedBytes.Load()
-		err := fl.runRound(fl.request(round))
-		if err == nil {
+		bytesBefore := fl.arrivedBytes.Load()
+		roundErr := fl.runRound(fl.request(round))
+		if roundErr == nil {
 			return nil
 		}
-
-		var sourcesErr *SourcesError
-		switch {
-		case fl.ctx.Err() != nil:
+		if fl.ctx.Err() != nil {
 			return context.Cause(fl.ctx)
-		case errors.Is(err, errRerouted) && fl.takeYieldRequest():
-			// A flight of a higher priority has interrupted the download, to get this flight's space in the spool.
-			return errYielded
-		case errors.Is(err, errRerouted):
-			// The download was interrupted so that the next round chooses the sources again.
-			continue
-		case !errors.As(err, &sourcesErr):
-			// The error is not from the sources, so another round can't help.
-			return err
+		}
+
+		if errors.Is(roundErr, errRerouted) {
+			if fl.takeYieldRequest() {
+				return errYielded // a flight of a higher priority needs this flight's space in the spool
+			}
+			continue // the next round chooses the sources again
+		}
+		var sourcesErr *SourcesError
+		if !errors.As(roundErr, &sourcesErr) {
+			return roundErr // the error is not from the sources, so another round can't help
 		}
 
 		// Every source has failed. The flight now gives up, or pauses before the next round.
-		fl.setSource(Source{} /* no current source */, err)
-		if stop, ok := StopOf(err); ok {
-			// A budget has stopped a link, so the flight fails. Only a passage that has begun continues its
-			// rounds, since it would lose the content of its window.
-			hasWindowContent := fl.isPassage && fl.hasStarted()
-			if !hasWindowContent {
-				return fl.fetcher.withImport(stop)
-			}
+		fl.setSource(Source{} /* no current source */, roundErr)
+		if err := fl.budgetFailure(roundErr); err != nil {
+			return err
 		}
-		if errors.Is(err, ErrLater) {
-			// A source will have the blob later. If nothing has arrived yet, end the attempt, so that fetch
-			// waits without holding a slot or space in the spool.
-			if !fl.hasStarted() {
-				return errNothingYet
-			}
-			if err := fl.waitToAskAgain(); err != nil {
+		if errors.Is(roundErr, ErrLater) {
+			if err := fl.waitForLaterSource(); err != nil {
 				return err
 			}
 			continue
 		}
 
-		if fl.arrivedBytes.Load() > before {
+		if fl.arrivedBytes.Load() > bytesBefore {
 			idle = 0
 		} else {
 			idle++
 		}
-
 		if ending := fl.markEndingIfHopeless(idle, sourcesErr); ending {
-			return err
+			return roundErr
 		}
 		if err := fl.pause(pauseAfterRound(idle)); err != nil {
 			return err
 		}
 	}
+}
+
+// budgetFailure returns the error with which the flight fails if a round has failed because a budget has
+// stopped a link. It returns nil if the flight continues.
+func (fl *flight) budgetFailure(roundErr error) error {
+	stop, isStopped := StopOf(roundErr)
+	if !isStopped {
+		return nil
+	}
+	if fl.isPassage && fl.hasStarted() {
+		return nil // failing would lose the content of the window
+	}
+	// The error also says when this site last imported content from a seed disk.
+	return fl.fetcher.withImport(stop)
+}
+
+// waitForLaterSource pauses after a source has answered ErrLater. If nothing has arrived yet, it ends the
+// attempt with errNothingYet instead, so that the flight waits without holding a slot or space in the spool.
+func (fl *flight) waitForLaterSource() error {
+	if !fl.hasStarted() {
+		return errNothingYet
+	}
+	return fl.waitToAskAgain()
 }
 
 // pauseAfterRound returns the pause before the next round. idle is the number of idle rounds in a row.
@@ -143,49 +154,74 @@ func (fl *flight) setSource(s Source, err error) {
 	fl.lastErr = err
 }
 
+// roundFailures collects the failures of the sources in one round.
+type roundFailures struct {
+	err *SourcesError
+	// awaitsMember is true if another member of the group has answered ErrLater.
+	awaitsMember bool
+}
+
 // runRound tries each source once. It returns nil when the blob is committed, a *SourcesError if every source
 // has failed, and errRerouted if it was interrupted. After any other error, no round can help.
 func (fl *flight) runRound(req Request) error {
-	// An earlier flight may have left all pieces in the spool.
+	// An earlier flight may have left all pieces in the spool. Then the sources are needed only if these pieces
+	// turn out to be corrupt.
 	if fl.isComplete() {
-		canRetry, err := fl.commit()
-		if err == nil || !canRetry {
+		if canRetry, err := fl.commit(); !canRetry {
 			return err
 		}
 	}
 
-	failures := &SourcesError{Digest: fl.digest}
-	awaitsMember := false
+	failures := roundFailures{err: &SourcesError{Digest: fl.digest}}
 	for _, choose := range fl.fetcher.sourceChoosers() {
 		sources, err := choose(fl.ctx, req)
 		if err != nil {
-			failures.add(Source{}, fmt.Errorf("choosing sources: %w", err))
+			failures.err.add(Source{}, fmt.Errorf("choosing sources: %w", err))
 			continue
 		}
-		for _, src := range fl.fetcher.penalties.reorder(sources, fl.claim()) {
-			err := fl.fetchFrom(src, req)
-			var failed *sourceError
-			// Only a sourceError leads to the next source. Success (nil) and all other errors end the round.
-			if !errors.As(err, &failed) {
-				return err
-			}
-			failures.add(src, failed.err)
-			if !src.Upstream && errors.Is(failed.err, ErrLater) {
-				awaitsMember = true
-			}
+		if allFailed, err := fl.trySources(sources, req, &failures); !allFailed {
+			return err
 		}
-
-		// Skip the second chooser, FetcherConfig.Resort, if a budget has stopped the link or if the blob is a
-		// delta. Resort is only for content that the usual sources have lost.
-		if _, stopped := StopOf(failures); stopped || req.Delta != (Delta{}) {
+		if !mayUseLastResort(req, failures.err) {
 			break
 		}
 	}
 
-	// If another member of the group has answered ErrLater, this flight still depends on that member during the
-	// pause before the next round. So no member may wait for this flight meanwhile, or they could wait in a circle.
-	fl.fromMember.Store(awaitsMember)
-	return failures
+	// A flight that awaits another member still depends on it during the pause before the next round. So no
+	// member may wait for this flight meanwhile, or they could wait in a circle.
+	fl.fromMember.Store(failures.awaitsMember)
+	return failures.err
+}
+
+// trySources tries one source after another, and adds those that fail to failures. It stops early if the blob is
+// committed (err is nil), or at an error that is not a failure of the source.
+func (fl *flight) trySources(sources []Source, req Request, failures *roundFailures) (allFailed bool, err error) {
+	// The sources that have sent corrupt content for this blob come last.
+	for _, src := range fl.fetcher.penalties.reorder(sources, fl.claim()) {
+		err := fl.fetchFrom(src, req)
+		if err == nil {
+			return false, nil
+		}
+		var failed *sourceError
+		if !errors.As(err, &failed) {
+			return false, err
+		}
+
+		failures.err.add(src, failed.err)
+		if !src.Upstream && errors.Is(failed.err, ErrLater) {
+			failures.awaitsMember = true
+		}
+	}
+	return true, nil
+}
+
+// mayUseLastResort reports whether a round goes on to the sites of FetcherConfig.Resort after the usual sources
+// have failed. Those sites are only for content that the usual sources have lost. So they are not asked if a
+// budget has stopped the link, or for a delta.
+func mayUseLastResort(req Request, failures *SourcesError) bool {
+	_, isStopped := StopOf(failures)
+	isDelta := req.Delta != (Delta{})
+	return !isStopped && !isDelta
 }
 
 // sourceError is the failure of one source. Another source may succeed.
@@ -207,33 +243,40 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 	if rebuilt {
 		return nil
 	}
-	if err == nil {
-		err = src.Blame(fl.downloadFrom(src, req))
+	if err != nil {
+		return fl.handleFetchError(src, err)
 	}
 
-	// These results do not count as failures of the source: the flight was cancelled, the error is this site's
-	// own, or the source will have the blob later.
+	if err := fl.downloadFrom(src, req); err != nil {
+		// If the error says that some site's version is too old, Blame fills in the name of the source.
+		return fl.handleFetchError(src, src.Blame(err))
+	}
 	if fl.ctx.Err() != nil {
 		return context.Cause(fl.ctx)
 	}
-	var local *localError
-	if errors.As(err, &local) {
-		return local.err
-	}
-	if errors.Is(err, ErrLater) {
-		return &sourceError{err}
-	}
 
-	if err != nil {
-		return fl.handleFailedSource(src, err)
-	}
-
-	// The download is complete. If the content does not match its digest, another source may help.
+	// If the content does not match its digest, another source may help.
 	canRetry, err := fl.commit()
-	if err != nil && canRetry {
+	if canRetry {
 		return &sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}
 	}
 	return err
+}
+
+// handleFetchError returns the result of fetchFrom after a rebuild or a download has failed. It holds the error
+// against the source, unless the flight was cancelled, the error is this site's own, or the source will have
+// the blob later.
+func (fl *flight) handleFetchError(src Source, err error) error {
+	var local *localError
+	switch {
+	case fl.ctx.Err() != nil:
+		return context.Cause(fl.ctx)
+	case errors.As(err, &local):
+		return local.err
+	case errors.Is(err, ErrLater):
+		return &sourceError{err}
+	}
+	return fl.handleFailedSource(src, err)
 }
 
 // handleFailedSource counts and logs the failure of a source. It returns a *sourceError, unless the flight
@@ -241,7 +284,8 @@ func (fl *flight) fetchFrom(src Source, req Request) error {
 func (fl *flight) handleFailedSource(src Source, err error) error {
 	fl.fetcher.metrics.errors.WithLabelValues(errorKind(err)).Inc()
 	fl.fetcher.log.Debug("source failed", "digest", fl.digest, "source", src.Site, "error", err)
-	if !errors.Is(err, errDataLoss) {
+	reportsOwnCorruption := errors.Is(err, errDataLoss)
+	if !reportsOwnCorruption {
 		return &sourceError{err}
 	}
 
@@ -253,26 +297,31 @@ func (fl *flight) handleFailedSource(src Source, err error) error {
 
 func (fl *flight) isComplete() bool { return len(fl.content.Missing()) == 0 }
 
-// commit verifies and commits the complete blob. If the content does not match the digest, commit penalizes
-// every source that sent a part, so that it is not asked for the blob for some time. Unless the flight is a
-// passage, it then starts a new ingest and returns canRetry = true.
+// commit verifies and commits the complete blob. canRetry is true if the content was corrupt, and the flight
+// has started a new ingest to get it again. err is then the mismatch. Any other error is final.
 func (fl *flight) commit() (canRetry bool, err error) {
 	err = fl.content.Commit()
-	switch {
-	case err == nil:
-		fl.mu.Lock()
-		fl.content = nil
-		for s := range fl.bytesBySource {
-			fl.fetcher.penalties.clear(s, fl.claim())
-		}
-		fl.mu.Unlock()
-		fl.markStarted()
-		return false, nil
-	case !errors.Is(err, store.ErrDigestMismatch):
+	if errors.Is(err, store.ErrDigestMismatch) {
+		return fl.handleMismatch(err)
+	}
+	if err != nil {
 		return false, fmt.Errorf("committing %s: %w", fl.digest, err)
 	}
 
-	// The content is corrupt, and it is not known which source sent the corrupt part.
+	fl.mu.Lock()
+	fl.content = nil
+	for s := range fl.bytesBySource {
+		fl.fetcher.penalties.clear(s, fl.claim())
+	}
+	fl.mu.Unlock()
+	fl.markStarted()
+	return false, nil
+}
+
+// handleMismatch returns the result of commit if the content does not match its digest. It is not known which
+// source sent the corrupt part. So every source that sent a part is penalized: it is not asked for the blob for
+// some time.
+func (fl *flight) handleMismatch(mismatch error) (canRetry bool, err error) {
 	var names []string
 	var bytes int64
 	fl.mu.Lock()
@@ -288,12 +337,12 @@ func (fl *flight) commit() (canRetry bool, err error) {
 	fl.fetcher.log.Warn("content does not match its digest; dropped", "digest", fl.digest, "sources", names)
 
 	if fl.isPassage { // the reader of the window has already read most of the content
-		return false, fmt.Errorf("%w: %w, with content from %s", ErrCorrupt, err, strings.Join(names, ", "))
+		return false, fmt.Errorf("%w: %w, with content from %s", ErrCorrupt, mismatch, strings.Join(names, ", "))
 	}
-	if rerr := fl.reopen(); rerr != nil {
-		return false, rerr
+	if err := fl.reopen(); err != nil {
+		return false, err
 	}
-	return true, fmt.Errorf("%w, with content from %s", err, strings.Join(names, ", "))
+	return true, fmt.Errorf("%w, with content from %s", mismatch, strings.Join(names, ", "))
 }
 
 // handleCorruptSource is called when a source reports that the content it sent is corrupt. It penalizes the

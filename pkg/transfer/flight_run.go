@@ -75,8 +75,8 @@ type flight struct {
 	ending           bool      // the flight will fail, so a new caller starts another flight after it
 	reqs             []Request // the distinct requests of the holders; it is never empty
 	holdersByRequest map[Request]int
-	// remotePriority is the highest priority with which another site has asked for the blob lately, as the last rank
-	// within that priority. remotePriorityAt is the time of that request.
+	// remotePriority has the highest priority with which another site has asked for the blob lately. It ranks
+	// behind all other content of that priority. remotePriorityAt is the time of that request.
 	remotePriority   Rank
 	remotePriorityAt time.Time
 	waitingRanks     []Rank // the ranks of the requests with which other sites wait now
@@ -232,62 +232,79 @@ func (fl *flight) progress() Progress {
 	}
 }
 
-// run is the goroutine of the flight. It fetches the blob, closes the content, records the metrics, and then
-// reports the result to the holders.
+// run is the goroutine of the flight.
 func (fl *flight) run() {
 	err := fl.fetch()
+	// Close the content before the flight is unregistered, so that the next flight can write the blob.
+	fl.closeContent(err)
+	fl.recordResult(err)
+	fl.finish(err)
+}
 
+// closeContent closes the ingest or window, if it is still open. fetchErr is the result of fetch.
+func (fl *flight) closeContent(fetchErr error) {
 	fl.mu.Lock()
 	openContent := fl.content
 	fl.content = nil
 	fl.mu.Unlock()
 
 	if fl.isPassage {
-		fl.finishPassage(err)
+		fl.finishPassage(fetchErr)
 	}
-	if err != nil {
-		fl.unpin() // otherwise an ingest that received nothing would be kept
+	if fetchErr != nil {
+		// Closing an empty ingest removes it only if it has no reader, and the pin is a reader.
+		fl.unpin()
 	}
 	if openContent != nil {
-		// Close the ingest before the flight leaves the map, so that the next flight can write to it.
-		if cerr := openContent.Close(); cerr != nil {
-			fl.fetcher.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", cerr)
+		if err := openContent.Close(); err != nil {
+			fl.fetcher.log.Warn("saving a fetch's progress", "digest", fl.digest, "error", err)
 		}
 	}
+}
 
-	result := "done"
+// recordResult records the end of the flight in its progress, the metrics and the log.
+func (fl *flight) recordResult(fetchErr error) {
+	var result string
 	switch {
-	case err == nil:
+	case fetchErr == nil:
+		result = "done"
 		fl.arrivedBytes.Store(fl.size)
 		fl.fetcher.metrics.duration.Observe(time.Since(fl.createdAt).Seconds())
 		fl.fetcher.noteCommitted(fl.digest)
-	case errors.Is(err, ErrReleased), errors.Is(err, ErrClosed), SpoolTooSmall(err), errors.Is(err, ErrLater):
+	case countsAsCancelled(fetchErr):
 		result = "cancelled"
 	default:
 		result = "failed"
-		fl.fetcher.log.Info("fetch failed", "digest", fl.digest, "error", err)
+		fl.fetcher.log.Info("fetch failed", "digest", fl.digest, "error", fetchErr)
 	}
 	fl.fetcher.metrics.flights.WithLabelValues(result).Inc()
 	fl.fetcher.metrics.active.Dec()
 	fl.countLink()
+}
 
+// countsAsCancelled reports whether a flight has ended although nothing went wrong: it was stopped, its blob
+// does not fit into the spool, or a source will have the blob later.
+func countsAsCancelled(err error) bool {
+	return errors.Is(err, ErrReleased) || errors.Is(err, ErrClosed) || SpoolTooSmall(err) || errors.Is(err, ErrLater)
+}
+
+// finish reports the result to the holders, and releases what they do not need any more.
+func (fl *flight) finish(fetchErr error) {
 	fetcher := fl.fetcher
 	fetcher.mu.Lock()
 	defer fetcher.mu.Unlock()
-	if err != nil {
-		fl.fail(err)
-	}
-	// Keep the unfinished pieces for the next flight of the blob.
-	if err != nil && !fl.assembler.isEmpty() {
-		makeRoom(fetcher.unfinished, fetcher.cfg.Blobs+fetcher.cfg.SmallBlobs)
-		fetcher.unfinished[fl.claim()] = fl.assembler
+
+	if fetchErr != nil {
+		fl.fail(fetchErr)
+		fl.keepUnfinishedPieces()
 	}
 	if fl.holders == 0 {
 		fl.unpin()
 	}
+
 	// A successful passage stays registered while it has a holder. Otherwise another flight would fetch the
 	// blob again while the registry is still reading the window.
-	isStillRead := fl.isPassage && err == nil && fl.holders > 0
+	isStillRead := fl.isPassage && fetchErr == nil && fl.holders > 0
 	if !isStillRead {
 		fl.unregister()
 	}
@@ -295,23 +312,33 @@ func (fl *flight) run() {
 	close(fl.done)
 }
 
+// keepUnfinishedPieces leaves the unfinished pieces to the next flight of the blob. The caller holds Fetcher.mu.
+func (fl *flight) keepUnfinishedPieces() {
+	if fl.assembler.isEmpty() {
+		return
+	}
+	fetcher := fl.fetcher
+	makeRoom(fetcher.unfinished, fetcher.cfg.Blobs+fetcher.cfg.SmallBlobs)
+	fetcher.unfinished[fl.claim()] = fl.assembler
+}
+
 // fetch repeats attempts until the blob is committed or the flight fails. An attempt that has received nothing
 // ends early if a source will have the blob later (errNothingYet), or if a flight of a higher priority needs
 // its space (errYielded). Until the next attempt, the flight then holds neither a slot nor space in the spool.
 func (fl *flight) fetch() error {
 	for {
-		err := fl.attempt()
-		switch {
+		switch err := fl.attempt(); {
 		case errors.Is(err, errNothingYet):
 			fl.closeEmpty()
-			err = fl.waitToAskAgain()
+			if err := fl.waitToAskAgain(); err != nil {
+				return err
+			}
 		case errors.Is(err, errYielded):
 			fl.closeEmpty()
-			err = fl.pause(yieldPause)
+			if err := fl.pause(yieldPause); err != nil {
+				return err
+			}
 		default:
-			return err
-		}
-		if err != nil {
 			return err
 		}
 	}
@@ -327,30 +354,41 @@ func (fl *flight) waitToAskAgain() error {
 	return fl.pause(laterPause)
 }
 
-// attempt gets space in the spool and a slot, and then runs the rounds. A passage gets its window before the
-// slot. Any other flight opens its ingest only when it has a slot.
+// attempt gets space in the spool and a slot, and then runs the rounds.
 func (fl *flight) attempt() error {
 	if fl.isPassage {
-		if err := fl.openWindow(); err != nil {
-			return err
-		}
-	} else if whole, err := fl.pinIfCommitted(); whole || err != nil {
+		return fl.attemptWithWindow()
+	}
+	return fl.attemptWithIngest()
+}
+
+// attemptWithWindow is the attempt of a passage, which gets its window before the slot.
+func (fl *flight) attemptWithWindow() error {
+	if err := fl.openWindow(); err != nil {
 		return err
 	}
 
-	// A delta needs no slot. The flight of the blob that is rebuilt from it already has one, at this site or
-	// further down.
-	if fl.oldestRequest().Delta == (Delta{}) {
-		release, err := fl.fetcher.slots.acquire(fl)
-		if err != nil {
-			return err
-		}
-		defer release()
+	releaseSlot, err := fl.acquireSlotIfNeeded()
+	if err != nil {
+		return err
+	}
+	defer releaseSlot()
+	return fl.runRounds()
+}
+
+// attemptWithIngest is the attempt of a usual flight, which opens its ingest only when it has a slot. It ends
+// at once, without an error, if it finds the whole blob in the spool.
+func (fl *flight) attemptWithIngest() error {
+	if whole, err := fl.pinIfCommitted(); whole || err != nil {
+		return err
 	}
 
-	if fl.isPassage {
-		return fl.runRounds()
+	releaseSlot, err := fl.acquireSlotIfNeeded()
+	if err != nil {
+		return err
 	}
+	defer releaseSlot()
+
 	// Opening the ingest drops any partial content of this digest that has another size. So first check
 	// whether that content must be kept.
 	if err := fl.protectOtherProgress(); err != nil {
@@ -360,6 +398,16 @@ func (fl *flight) attempt() error {
 		return err
 	}
 	return fl.runRounds()
+}
+
+// acquireSlotIfNeeded waits for a slot, unless the blob is a delta. The flight of the blob that is rebuilt from
+// a delta already has a slot, at this site or further down.
+func (fl *flight) acquireSlotIfNeeded() (release func(), err error) {
+	isDelta := fl.oldestRequest().Delta != (Delta{})
+	if isDelta {
+		return func() {}, nil
+	}
+	return fl.fetcher.slots.acquire(fl)
 }
 
 // pause waits for the time d. It returns an error if the flight is cancelled first.

@@ -23,21 +23,22 @@ func (fl *flight) reader() (*store.Reader, error) {
 		// reason.
 		return fl.lastIngest.NewReader(), nil
 	}
-	if fl.pin == nil {
-		if err := fl.failure(); err != nil {
-			return nil, err
+
+	// A pin without an ingest means that the blob was already complete in the spool.
+	if fl.pin != nil {
+		r, err := fl.fetcher.cfg.Spool.Open(fl.digest)
+		if err != nil {
+			// The blob was removed although it was pinned. Return the pin, whose reads fail with the reason.
+			// Both the caller and the flight will close it, which is safe.
+			return fl.pin, nil
 		}
-		return nil, fmt.Errorf("%w: fetch of %s has not begun", ErrUnavailable, fl.digest)
+		return r, nil
 	}
 
-	// The blob was already complete in the spool, so the flight has no ingest.
-	r, err := fl.fetcher.cfg.Spool.Open(fl.digest)
-	if err != nil {
-		// The content was removed although it was pinned. The pinned reader returns the reason, and it is safe
-		// to close that reader twice.
-		return fl.pin, nil
+	if err := fl.failure(); err != nil {
+		return nil, err
 	}
-	return r, nil
+	return nil, fmt.Errorf("%w: fetch of %s has not begun", ErrUnavailable, fl.digest)
 }
 
 // unpin allows the spool to evict the flight's content, and ends the window of a passage.
@@ -78,41 +79,50 @@ func (fl *flight) closeEmpty() {
 
 // pinIfCommitted reports whether the blob is already committed in the spool. If it is, the flight pins it and
 // is complete.
-func (fl *flight) pinIfCommitted() (whole bool, _ error) {
-	spool := fl.fetcher.cfg.Spool
-	st, err := spool.Stat(fl.digest)
-	isIncomplete := err == nil && !st.Committed
-	if errors.Is(err, store.ErrNotFound) || isIncomplete {
-		return false, nil
-	}
-	if err != nil {
+func (fl *flight) pinIfCommitted() (whole bool, err error) {
+	reader, found, err := openIfCommitted(fl.fetcher.cfg.Spool, fl.digest)
+	if err != nil || !found {
 		return false, err
 	}
-
-	reader, err := spool.Open(fl.digest)
-	// The blob may have been evicted in the meantime, or been damaged by a power failure and removed.
-	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrDamaged) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-
-	// The open reader prevents eviction. But the blob may have been evicted and be arriving again, so check
-	// once more.
-	if st, err := spool.Stat(fl.digest); err != nil || !st.Committed {
-		reader.Close()
-		return false, nil
-	}
-
 	if reader.Size() != fl.size {
 		defer reader.Close()
 		return false, &sizeError{digest: fl.digest, actual: reader.Size(), requested: fl.size}
 	}
+
 	fl.setContent(nil /* ingest */, reader)
 	fl.arrivedBytes.Store(fl.size)
 	fl.markStarted()
 	return true, nil
+}
+
+// openIfCommitted opens a reader of a committed blob. found is false if the blob is missing or unfinished.
+func openIfCommitted(spool *store.Spool, digest string) (reader *store.Reader, found bool, err error) {
+	st, err := spool.Stat(digest)
+	switch {
+	case errors.Is(err, store.ErrNotFound):
+		return nil, false, nil
+	case err != nil:
+		return nil, false, err
+	case !st.Committed:
+		return nil, false, nil
+	}
+
+	reader, err = spool.Open(digest)
+	switch {
+	case errors.Is(err, store.ErrNotFound), errors.Is(err, store.ErrDamaged):
+		// The blob was evicted in the meantime, or was damaged by a power failure and has been removed.
+		return nil, false, nil
+	case err != nil:
+		return nil, false, err
+	}
+
+	// Between Stat and Open, the blob may have been evicted and begun to arrive again. So check once more, now
+	// that the reader prevents eviction.
+	if st, err := spool.Stat(digest); err != nil || !st.Committed {
+		reader.Close()
+		return nil, false, nil
+	}
+	return reader, true, nil
 }
 
 // setContent replaces the flight's ingest, and the reader that pins its content. ingest is nil if the blob is
@@ -120,11 +130,12 @@ func (fl *flight) pinIfCommitted() (whole bool, _ error) {
 func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 	fl.mu.Lock()
 	old := fl.pin
-	fl.content = nil // assigning a nil *store.Ingest would make the interface non-nil
 	fl.lastIngest = ingest
 	fl.pin = pin
 	if ingest != nil {
 		fl.content = ingest
+	} else {
+		fl.content = nil // assigning a nil *store.Ingest would make the interface non-nil
 	}
 	clear(fl.bytesBySource)
 	fl.mu.Unlock()
@@ -135,43 +146,48 @@ func (fl *flight) setContent(ingest *store.Ingest, pin *store.Reader) {
 }
 
 // openIngest starts an ingest, which writes the blob to the spool. It returns whole = true instead if it finds
-// the blob committed. While the spool is busy, it tries again up to busyTries times. It also does so while the
-// spool is full, but only if a client waits for the blob.
+// the blob committed. After an obstacle that may pass, it tries again up to busyTries times.
 func (fl *flight) openIngest() (whole bool, err error) {
 	for try := 0; ; try++ {
-		ingest, err := fl.fetcher.cfg.Spool.Ingest(fl.digest, fl.size)
-		switch {
-		case err == nil:
+		ingest, ingestErr := fl.fetcher.cfg.Spool.Ingest(fl.digest, fl.size)
+		if ingestErr == nil {
 			fl.setContent(ingest, ingest.NewReader())
 			fl.countPresent()
 			return false, nil
-		case errors.Is(err, store.ErrExists):
-			// The blob is committed already. If it has been evicted before it can be pinned, try again.
+		}
+
+		switch {
+		case errors.Is(ingestErr, store.ErrExists):
 			if whole, err := fl.pinIfCommitted(); whole || err != nil {
 				return whole, err
 			}
-		case errors.Is(err, store.ErrSizeMismatch):
-			return false, fmt.Errorf("%w: %w", ErrSize, err)
-		case errors.Is(err, store.ErrSpoolFull) && rankOf(fl.fetcher.cfg.Rank, fl.oldestRequest()).ClientWaits:
-			// A client of this site waits for the blob, and can't read from a window. So the flight asks
-			// flights of lower priorities for their space, and takes the next space that becomes free. The
-			// tries do not count while such flights are still receiving content.
+			// The blob was evicted before it could be pinned. Try again.
+		case errors.Is(ingestErr, store.ErrSizeMismatch):
+			return false, fmt.Errorf("%w: %w", ErrSize, ingestErr)
+		case errors.Is(ingestErr, store.ErrSpoolFull) && fl.localClientWaits():
+			// The client can't read from a window, so a passage is no way out. Ask the flights of lower
+			// priorities for their space, and try again.
 			if othersWillFreeSpace := fl.askForSpace(); othersWillFreeSpace {
-				try = 0
+				try = 0 // the tries do not count while those flights are still receiving content
 			}
-		case !errors.Is(err, store.ErrBusy):
-			return false, err // no further try can help
+		case errors.Is(ingestErr, store.ErrBusy):
+			// Another writer has the blob. Try again.
+		default:
+			return false, ingestErr
 		}
 
-		// Pause and try again. Another writer has the blob, other flights are releasing their space, or the
-		// blob was evicted between two checks.
 		if try == busyTries {
-			return false, fmt.Errorf("opening %s in the spool: %w", fl.digest, err)
+			return false, fmt.Errorf("opening %s in the spool: %w", fl.digest, ingestErr)
 		}
 		if err := fl.pause(busyPause); err != nil {
 			return false, err
 		}
 	}
+}
+
+// localClientWaits reports whether a client of this site waits for the blob.
+func (fl *flight) localClientWaits() bool {
+	return rankOf(fl.fetcher.cfg.Rank, fl.oldestRequest()).ClientWaits
 }
 
 // countPresent sets fl.arrivedBytes to the number of bytes that are in the content or in unfinished pieces.

@@ -63,20 +63,22 @@ func (f *follower) read(ctx context.Context, p []byte, off int64) (int, error) {
 	ctx, cancel := f.handle.flight.untilFailure(ctx)
 	defer cancel()
 	for {
-		n, err := f.wait(ctx, off)
+		available, err := f.wait(ctx, off)
 		switch {
 		case err == nil:
-			return readPresent(f.reader, p[:min(n, int64(len(p)))], off)
+			return readPresent(f.reader, p[:min(available, int64(len(p)))], off)
 		case errors.Is(err, store.ErrDigestMismatch), errors.Is(err, ErrCorrupt):
 			// The content sent so far is or may be corrupt.
 			return 0, fmt.Errorf("%w: %w", ErrCorrupt, err)
-		case errors.Is(err, errMemberTimeout) && f.handle.memberMayFollow():
-			continue
 		case errors.Is(err, errMemberTimeout):
-			return 0, fmt.Errorf("%w: this site is waiting for another member of its group itself",
-				ErrUnavailable)
+			if !f.handle.memberMayFollow() {
+				return 0, fmt.Errorf("%w: this site is waiting for another member of its group itself",
+					ErrUnavailable)
+			}
+			// The members do not wait for each other, so wait again.
+		default:
+			return 0, err
 		}
-		return 0, err
 	}
 }
 
@@ -95,63 +97,60 @@ func (f *follower) wait(ctx context.Context, off int64) (int64, error) {
 	}
 
 	if f.reader == nil {
-		select {
-		case <-f.handle.flight.started:
-		case <-f.handle.flight.done:
-		case <-ctx.Done():
-			return 0, context.Cause(ctx)
-		}
-		r, err := f.handle.flight.reader()
-		if err != nil {
+		if err := f.openReader(ctx); err != nil {
 			return 0, err
 		}
-		f.reader = r
 	}
 
-	n, err := f.reader.Wait(ctx, off)
-	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx)
+	available, err := f.reader.Wait(ctx, off)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return 0, context.Cause(ctx)
+	case err != nil:
+		return 0, err
+	case available == 0: // off is the end of the blob
+		return 0, io.ErrUnexpectedEOF
 	}
-	if err == nil && n == 0 {
-		err = io.ErrUnexpectedEOF
+	return available, nil
+}
+
+// openReader waits until the flight has content or has ended, and then sets f.reader.
+func (f *follower) openReader(ctx context.Context) error {
+	select {
+	case <-f.handle.flight.started:
+	case <-f.handle.flight.done:
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	return n, err
+
+	r, err := f.handle.flight.reader()
+	if err != nil {
+		return err
+	}
+	f.reader = r
+	return nil
 }
 
 // readThrough makes this site fetch a blob that it lacks, and returns an origin that follows the flight. If
 // the spool cannot hold the blob, it relays the range instead: it forwards the bytes without storing them. It
 // returns ErrNotFound unless the caller is a member of this group or of a group below it.
 func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
-	// A relay outlives this call, so it can't use the contexts that are derived below.
-	requestCtx := ctx
 	isMember := s.cfg.Fellow(req.GetCaller())
 	if !isMember && !s.isBelow(req.GetCaller()) {
 		return nil, fmt.Errorf("%w: %s, and this site does not fetch it for %s", ErrNotFound, req.GetDigest(),
 			req.GetCaller().GetGroup())
 	}
 
-	if isMember {
-		var stop func()
-		ctx, stop = s.whileMemberMayFollow(ctx, req.GetDigest())
-		defer stop()
-	}
-	ctx, stop := s.untilFlightAwaitsSource(ctx, req.GetDigest())
+	waitCtx, stop := s.waitContext(ctx, req.GetDigest(), isMember)
 	defer stop()
 
-	handle, err := s.cfg.ReadThrough(ctx, req)
-	if SpoolTooSmall(err) && s.cfg.PassOn != nil && req.GetDelta() == nil {
-		return s.passOn(requestCtx, req, out)
+	handle, err := s.cfg.ReadThrough(waitCtx, req)
+	mayRelay := s.cfg.PassOn != nil && req.GetDelta() == nil
+	if SpoolTooSmall(err) && mayRelay {
+		return s.passOn(ctx, req, out) // the relay outlives this call, so it can't use waitCtx
 	}
-
 	if err != nil {
-		// If one of the two derived contexts has ended the wait, report its reason instead of err.
-		if errors.Is(context.Cause(ctx), ErrLater) {
-			return nil, context.Cause(ctx)
-		}
-		if errors.Is(context.Cause(ctx), errMemberTimeout) {
-			err = fmt.Errorf("%w: nothing arrived for %s", ErrUnavailable, memberTimeout)
-		}
-		return nil, err
+		return nil, readThroughError(waitCtx, err)
 	}
 
 	if isMember && !handle.memberMayFollow() {
@@ -159,43 +158,79 @@ func (s *Server) readThrough(ctx context.Context, req *transferv1.FetchRequest, 
 		return nil, fmt.Errorf("%w: %s comes from a member of the group here too", ErrUnavailable,
 			req.GetDigest())
 	}
-	return s.fromFlight(ctx, handle, req)
+	return s.fromFlight(waitCtx, handle, req)
+}
+
+// waitContext derives the context in which readThrough waits for its flight to start. The context ends early
+// with ErrLater, or for a member also with errMemberTimeout. The caller must call stop.
+func (s *Server) waitContext(
+	ctx context.Context, digest string, isMember bool,
+) (waitCtx context.Context, stop func()) {
+	if !isMember {
+		return s.untilFlightAwaitsSource(ctx, digest)
+	}
+
+	memberCtx, stopMemberCheck := s.whileMemberMayFollow(ctx, digest)
+	waitCtx, stopSourceCheck := s.untilFlightAwaitsSource(memberCtx, digest)
+	return waitCtx, func() {
+		stopSourceCheck()
+		stopMemberCheck()
+	}
+}
+
+// readThroughError returns the reason why waitCtx has ended early, if it has, and otherwise err.
+func readThroughError(waitCtx context.Context, err error) error {
+	cause := context.Cause(waitCtx)
+	switch {
+	case errors.Is(cause, ErrLater):
+		return cause
+	case errors.Is(cause, errMemberTimeout):
+		return fmt.Errorf("%w: nothing arrived for %s", ErrUnavailable, memberTimeout)
+	}
+	return err
 }
 
 // untilFlightAwaitsSource derives a context that ends with ErrLater when this site's flight of the digest
 // waits for a source that has answered ErrLater. In this way, readThrough passes the source's answer on to its
 // own caller.
 func (s *Server) untilFlightAwaitsSource(ctx context.Context, digest string) (context.Context, func()) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	go func() {
-		ticker := time.NewTicker(laterPause / 2)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-			}
-			if handle, ok := s.lookupFlight(digest); ok {
-				later := handle.flight.awaitsSource.Load()
-				handle.Release()
-				if later {
-					cancel(fmt.Errorf("%w: another site above is still getting %s", ErrLater, digest))
-					return
-				}
-			}
+	// Such a flight waits for laterPause, so a check in half that time does not miss the wait.
+	return withPeriodicCheck(ctx, laterPause/2, func() error {
+		handle, ok := s.lookupFlight(digest)
+		if !ok {
+			return nil
 		}
-	}()
-	return ctx, func() { cancel(nil) }
+		defer handle.Release()
+		if handle.flight.awaitsSource.Load() {
+			return fmt.Errorf("%w: another site above is still getting %s", ErrLater, digest)
+		}
+		return nil
+	})
 }
 
 // whileMemberMayFollow derives a context for the request of a member. Every memberTimeout, it checks that the
 // digest has a flight and that members may follow this flight. If not, the context ends with errMemberTimeout.
 // So a member can wait for as long as a queue or a limit takes, but members cannot wait for each other.
 func (s *Server) whileMemberMayFollow(ctx context.Context, digest string) (context.Context, func()) {
+	return withPeriodicCheck(ctx, memberTimeout, func() error {
+		handle, ok := s.lookupFlight(digest)
+		if !ok {
+			return errMemberTimeout
+		}
+		defer handle.Release()
+		if !handle.memberMayFollow() {
+			return errMemberTimeout
+		}
+		return nil
+	})
+}
+
+// withPeriodicCheck derives a context that ends with the first error of check, which it calls at every interval.
+// The returned function ends the context and the checks.
+func withPeriodicCheck(ctx context.Context, interval time.Duration, check func() error) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		ticker := time.NewTicker(memberTimeout)
+		ticker := time.NewTicker(interval)
 		defer ticker.Stop()
 		for {
 			select {
@@ -203,14 +238,8 @@ func (s *Server) whileMemberMayFollow(ctx context.Context, digest string) (conte
 				return
 			case <-ticker.C:
 			}
-
-			handle, ok := s.lookupFlight(digest)
-			mayFollow := ok && handle.memberMayFollow()
-			if ok {
-				handle.Release()
-			}
-			if !mayFollow {
-				cancel(errMemberTimeout)
+			if err := check(); err != nil {
+				cancel(err)
 				return
 			}
 		}
