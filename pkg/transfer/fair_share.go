@@ -1,5 +1,7 @@
 package transfer
 
+import "slices"
+
 // oldestShare prevents starvation: 1/oldestShare of a link, or of the slots, goes to the entry that has waited
 // longest.
 const oldestShare = 32
@@ -21,28 +23,33 @@ type fairShare struct {
 func pick[T any](
 	share *fairShare, queue []*T, mayGo func(*T) bool, order func(a, b *T) int, size func(*T) int64,
 ) (next *T, isOldest bool) {
-	var oldest *T
-	for _, entry := range queue {
-		switch {
-		case !mayGo(entry): // skip the entry
-		case oldest == nil:
-			oldest = entry
-			next = entry
-			// The other entries have had their part of the share, so now the oldest entry goes.
-			if share.overtaken >= (oldestShare-1)*size(entry) {
-				return entry, true
-			}
-		case order(entry, next) < 0:
+	oldestAt := slices.IndexFunc(queue, mayGo)
+	if oldestAt < 0 {
+		return nil, false
+	}
+	oldest := queue[oldestAt]
+	if share.isOldestDue(size(oldest)) {
+		return oldest, true
+	}
+
+	next = oldest
+	for _, entry := range queue[oldestAt+1:] {
+		if mayGo(entry) && order(entry, next) < 0 {
 			next = entry
 		}
 	}
 	return next, next == oldest
 }
 
+// isOldestDue reports whether the oldest entry, which has the given size, must go now. It gets one part in
+// oldestShare, so it is due when the entries that have overtaken it have had all the other parts.
+func (s *fairShare) isOldestDue(size int64) bool { return s.overtaken >= (oldestShare-1)*size }
+
 // record counts an entry that pick has returned and that has left the queue.
 func (s *fairShare) record(size int64, isOldest bool) {
-	s.overtaken += size
 	if isOldest {
 		s.overtaken = 0
+	} else {
+		s.overtaken += size
 	}
 }

@@ -327,19 +327,20 @@ func (fl *flight) keepUnfinishedPieces() {
 // its space (errYielded). Until the next attempt, the flight then holds neither a slot nor space in the spool.
 func (fl *flight) fetch() error {
 	for {
-		switch err := fl.attempt(); {
-		case errors.Is(err, errNothingYet):
+		attemptErr := fl.attempt()
+		switch {
+		case errors.Is(attemptErr, errNothingYet):
 			fl.closeEmpty()
 			if err := fl.waitToAskAgain(); err != nil {
 				return err
 			}
-		case errors.Is(err, errYielded):
+		case errors.Is(attemptErr, errYielded):
 			fl.closeEmpty()
 			if err := fl.pause(yieldPause); err != nil {
 				return err
 			}
 		default:
-			return err
+			return attemptErr
 		}
 	}
 }
