@@ -58,6 +58,9 @@ func (r *bitReader) take(n int) int {
 	return int(v)
 }
 
+// takePadding consumes the bits up to the start of the next byte, and returns them as a number.
+func (r *bitReader) takePadding() int { return r.take(-r.pos & 7) }
+
 // appendBytes consumes n bytes, and appends them to the slice. The reader must be at the start of a byte. If
 // the input ends sooner, it appends fewer bytes, and isPastEnd then reports true.
 func (r *bitReader) appendBytes(to []byte, n int) []byte {
@@ -114,39 +117,10 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) (valid bool) {
 		return false
 	}
 
-	// Read the code lengths. Those for distances follow the others directly, and a run may cross that border.
+	// The lengths for distances follow the others directly, and a run may cross that border.
 	var all codeLengths
-	for i := 0; i < litCount+distCount; {
-		// An entry is symbol<<4 | the length of its code, or 0 for bits that are no code.
-		entry := headerDecoder.lookup(r.peek())
-		r.pos += int(entry & 15)
-		symbol := int(entry >> 4)
-		if entry == 0 {
-			return false
-		}
-		// The first length has no previous length to repeat.
-		if symbol == repeatPrevious && i == 0 {
-			return false
-		}
-
-		length := uint8(symbol)
-		run := 1
-		if symbol >= repeatPrevious {
-			span := repeatSpans[symbol-repeatPrevious]
-			length = 0
-			run = int(span.base) + r.take(int(span.extra))
-		}
-		if symbol == repeatPrevious {
-			length = all[i-1]
-		}
-		if i+run > litCount+distCount {
-			return false
-		}
-
-		for range run {
-			all[i] = length
-			i++
-		}
+	if !r.readCodeLengths(&headerDecoder, all[:litCount+distCount]) {
+		return false
 	}
 
 	clear(lengths[:])
@@ -155,23 +129,82 @@ func (r *bitReader) readDynamicHeader(lengths *codeLengths) (valid bool) {
 	return lengths[endOfBlock] > 0 && !r.isPastEnd()
 }
 
+// readCodeLengths reads header symbols until they have filled lengths. It reports whether they are valid.
+func (r *bitReader) readCodeLengths(headerDecoder *huffmanDecoder, lengths []uint8) (valid bool) {
+	for i := 0; i < len(lengths); {
+		entry := headerDecoder.lookup(r.peek())
+		if entry == noCode {
+			return false
+		}
+		r.pos += entry.length()
+
+		var length uint8
+		var count int
+		switch symbol := entry.symbol(); symbol {
+		case repeatPrevious:
+			if i == 0 {
+				return false
+			}
+			length, count = lengths[i-1], r.takeRunCount(symbol)
+		case repeatZeroShort, repeatZeroLong:
+			length, count = 0, r.takeRunCount(symbol)
+		default:
+			length, count = uint8(symbol), 1
+		}
+		if i+count > len(lengths) {
+			return false
+		}
+
+		for range count {
+			lengths[i] = length
+			i++
+		}
+	}
+	return true
+}
+
+// takeRunCount consumes the extra bits after a header symbol for a run, and returns how many lengths the run has.
+func (r *bitReader) takeRunCount(symbol int) int {
+	span := repeatSpans[symbol-repeatPrevious]
+	return int(span.base) + r.take(int(span.extra))
+}
+
+// A codeEntry is the result of decoding one Huffman code: its symbol, and its length in bits.
+type codeEntry uint16
+
+// noCode is the entry for bits that are no code.
+const noCode codeEntry = 0
+
+func newCodeEntry(symbol int, length uint8) codeEntry {
+	return codeEntry(symbol<<4) | codeEntry(length)
+}
+
+func (e codeEntry) symbol() int { return int(e >> 4) }
+func (e codeEntry) length() int { return int(e & 15) }
+
 // tableBits is the length of the longest code that a huffmanDecoder finds with one lookup.
 const tableBits = 10
 
 // A huffmanDecoder decodes a Huffman code. The code may be incomplete, so that some bit patterns stand for no
 // symbol.
-//
-// Its tables hold entries of the form symbol<<4 | length, where length is the number of bits in the symbol's
-// code. The entry 0 means that there is no such code.
 type huffmanDecoder struct {
-	// table is indexed by the next tableBits bits of the input. It has 0 where the code is longer than that.
-	table [1 << tableBits]uint16
+	// table is indexed by the next tableBits bits of the input. It has noCode where the code is longer than that.
+	table [1 << tableBits]codeEntry
 
-	// long has the entries of the longer codes, in the order of their codes. The codes of one length are consecutive
-	// numbers. For each length, longRanges has the first of them, their count, and the index of the first one in long.
-	long       [litSymbols]uint16
-	longRanges [maxCodeLength + 1]struct{ code, count, index uint16 }
+	// long has the entries of the longer codes, sorted by their length and then by their symbol.
+	long       [litSymbols]codeEntry
+	longRanges [maxCodeLength + 1]codeRange // by the length
 }
+
+// A codeRange describes all codes of one length. As numbers they are consecutive, in the order of their symbols.
+type codeRange struct {
+	firstCode, count uint16
+	firstIndex       uint16 // the index of the first code's entry in huffmanDecoder.long
+}
+
+// codeAsNumber returns the first length bits of the input as a number. A Huffman code is written with its highest
+// bit first, so the bits must be reversed.
+func codeAsNumber(input uint16, length uint8) uint16 { return bits.Reverse16(input) >> (16 - length) }
 
 // init builds the tables from the code length of each symbol. It reports whether the lengths form a valid
 // code.
@@ -182,38 +215,46 @@ func (d *huffmanDecoder) init(lengths []uint8) (valid bool) {
 	}
 
 	*d = huffmanDecoder{}
-	for s, n := range lengths {
-		if n > tableBits {
-			d.longRanges[n].count++
-			if d.longRanges[n].count == 1 {
-				d.longRanges[n].code = bits.Reverse16(codes[s]) >> (16 - n)
-			}
-			continue
-		}
-
-		// A short code fills all entries whose index begins with its bits.
-		for i := int(codes[s]); n > 0 && i < len(d.table); i += 1 << n {
-			d.table[i] = uint16(s<<4) | uint16(n)
-		}
-	}
-
-	// Place the long codes, now that their counts are known.
-	for n := tableBits + 1; n < maxCodeLength; n++ {
-		d.longRanges[n+1].index = d.longRanges[n].index + d.longRanges[n].count
-	}
-	for s, n := range lengths {
-		if n > tableBits {
-			r := d.longRanges[n]
-			code := bits.Reverse16(codes[s]) >> (16 - n)
-			d.long[r.index+code-r.code] = uint16(s<<4) | uint16(n)
-		}
-	}
+	d.addShortCodes(lengths, codes[:])
+	d.addLongCodes(lengths, codes[:])
 	return true
 }
 
-// lookup returns the entry for the code in the low bits of b, or 0 if these bits are no code.
-func (d *huffmanDecoder) lookup(b uint64) uint16 {
-	if e := d.table[b%(1<<tableBits)]; e != 0 {
+// addShortCodes fills d.table. A code takes all entries whose index has that code in its low bits.
+func (d *huffmanDecoder) addShortCodes(lengths []uint8, codes []uint16) {
+	for symbol, length := range lengths {
+		if length == 0 || length > tableBits {
+			continue
+		}
+		for i := int(codes[symbol]); i < len(d.table); i += 1 << length {
+			d.table[i] = newCodeEntry(symbol, length)
+		}
+	}
+}
+
+// addLongCodes fills d.long and d.longRanges.
+func (d *huffmanDecoder) addLongCodes(lengths []uint8, codes []uint16) {
+	index := uint16(0)
+	for length := uint8(tableBits + 1); length <= maxCodeLength; length++ {
+		r := &d.longRanges[length]
+		r.firstIndex = index
+		for symbol := range lengths {
+			if lengths[symbol] != length {
+				continue
+			}
+			if r.count == 0 {
+				r.firstCode = codeAsNumber(codes[symbol], length)
+			}
+			r.count++
+			d.long[index] = newCodeEntry(symbol, length)
+			index++
+		}
+	}
+}
+
+// lookup returns the entry for the code in the low bits of b, or noCode.
+func (d *huffmanDecoder) lookup(b uint64) codeEntry {
+	if e := d.table[b%(1<<tableBits)]; e != noCode {
 		return e
 	}
 	return d.lookupLong(b)
@@ -222,12 +263,13 @@ func (d *huffmanDecoder) lookup(b uint64) uint16 {
 // lookupLong is like lookup, for the codes that are longer than tableBits. It tries one length after another.
 //
 //go:noinline
-func (d *huffmanDecoder) lookupLong(b uint64) uint16 {
-	code := bits.Reverse16(uint16(b))
-	for n := tableBits + 1; n <= maxCodeLength; n++ {
-		if r := &d.longRanges[n]; code>>(16-n)-r.code < r.count {
-			return d.long[r.index+code>>(16-n)-r.code]
+func (d *huffmanDecoder) lookupLong(b uint64) codeEntry {
+	for length := uint8(tableBits + 1); length <= maxCodeLength; length++ {
+		r := &d.longRanges[length]
+		// For a code below the range, the offset wraps around, and so is too large as well.
+		if offset := codeAsNumber(uint16(b), length) - r.firstCode; offset < r.count {
+			return d.long[r.firstIndex+offset]
 		}
 	}
-	return 0
+	return noCode
 }

@@ -100,7 +100,8 @@ func (c *codec) checkPass() error {
 // encode chooses the model that predicts the segment's tokens, and sets s.body and s.crc.
 //
 // It finds the model by trial. That is cheap, since a model that does not fit usually fails within a few
-// hundred tokens, and the pass with a model that fits already yields the body.
+// hundred tokens, and the pass with a model that fits already yields the body. Only errMisfit leads to the next
+// trial. Success and any other error are final.
 func (c *codec) encode(s *segment) error {
 	s.crc = crc32.ChecksumIEEE(s.plain())
 
@@ -110,33 +111,40 @@ func (c *codec) encode(s *segment) error {
 		}
 	}
 
-	// Try the models in order, until the failed passes together have taken twice the work of a complete pass.
-	// Only errMisfit continues the search. Success and any other error end it.
-	// The last model is goFastModel, except for a gzipRecipe, which stops one model earlier.
-	bestModel := genericModel
-	maxTokensReached := -1
-	lastModelToTry := goFastModel - 1
-	if s.recipeKind != gzipRecipe {
-		lastModelToTry = goFastModel
-	}
-	spentTokens := 0
-	for m := genericModel + 1; m <= lastModelToTry && spentTokens <= 2*len(s.tokens); m++ {
-		if err := c.encodeWith(s, m, exactTolerance); err != errMisfit {
-			return err
-		}
-		spentTokens += c.tokenCount
-		if c.tokenCount > maxTokensReached {
-			bestModel = m
-			maxTokensReached = c.tokenCount
-		}
+	bestModel, err := c.encodeWithExactModel(s)
+	if err != errMisfit {
+		return err
 	}
 
-	// No model fits exactly. Try the model that coded the most tokens, with a looser tolerance. If that fails
-	// too, encode without predictions.
+	// No model fits exactly. Try the best one with a looser tolerance, and at last encode without predictions.
 	if err := c.encodeWith(s, bestModel, bestTolerance); err != errMisfit {
 		return err
 	}
 	return c.encodeWith(s, genericModel, unlimitedTolerance)
+}
+
+// encodeWithExactModel tries the models in order, until one fits. It gives up once the failed passes together have
+// taken twice the work of a complete pass. It then returns errMisfit, and the model that has coded the most tokens.
+func (c *codec) encodeWithExactModel(s *segment) (bestModel int, err error) {
+	lastModel := goFastModel
+	if s.recipeKind == gzipRecipe {
+		lastModel = goFastModel - 1
+	}
+
+	bestModel = genericModel
+	bestTokenCount := -1
+	spentTokens := 0
+	for m := genericModel + 1; m <= lastModel && spentTokens <= 2*len(s.tokens); m++ {
+		if err := c.encodeWith(s, m, exactTolerance); err != errMisfit {
+			return m, err
+		}
+		spentTokens += c.tokenCount
+		if c.tokenCount > bestTokenCount {
+			bestModel = m
+			bestTokenCount = c.tokenCount
+		}
+	}
+	return bestModel, errMisfit
 }
 
 // likelyModel returns the model that is evident from the segment without a trial, or genericModel if there is
@@ -157,20 +165,25 @@ func likelyModel(s *segment) int {
 // predictions are wrong for the tolerance.
 func (c *codec) encodeWith(s *segment, model, tolerance int) error {
 	c.coder = coder{high: 1<<32 - 1, buf: s.body[:0]}
-	_, err := c.beginPass(s, model, len(s.items))
+	err := c.encodeItems(s, model, tolerance)
+	s.body = c.finish() // also after an error, since Probe measures the body of a pass that it has stopped
+	return err
+}
+
+// encodeItems is the pass of encodeWith.
+func (c *codec) encodeItems(s *segment, model, tolerance int) error {
+	if _, err := c.beginPass(s, model, len(s.items)); err != nil {
+		return err
+	}
 	c.tolerance = tolerance
 
-	for i := 0; i < len(s.items) && err == nil; i++ {
-		it := s.items[i]
+	for _, it := range s.items {
 		tokens := s.tokens[c.tokenCount:][:it.tokenCount]
-		err = c.codeItem(s, &it, tokens)
+		if err := c.codeItem(s, &it, tokens); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = c.checkPass()
-	}
-
-	s.body = c.finish()
-	return err
+	return c.checkPass()
 }
 
 // decode rebuilds the segment's part of the blob in s.out, from s.text and s.body. The first 4 bytes of s.body
@@ -179,13 +192,15 @@ func (c *codec) decode(s *segment) error {
 	c.coder = newDecodingCoder(s.body[4:])
 	// When decoding, beginPass reads the model and the number of items from the body.
 	itemCount, err := c.beginPass(s, ignored, ignored)
-	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
-
-	for i := 0; i < itemCount && err == nil; i++ {
-		err = c.codeItem(s, &item{}, c.decoded[:0])
-	}
 	if err != nil {
 		return err
+	}
+
+	s.out = bitWriter{buf: s.out.buf[:0], accBits: uint(s.bitPhase)}
+	for range itemCount {
+		if err := c.codeItem(s, &item{}, c.decoded[:0]); err != nil {
+			return err
+		}
 	}
 
 	// The items must use up both the text and the body exactly.
@@ -202,9 +217,10 @@ func (c *codec) beginPass(s *segment, model, itemCount int) (int, error) {
 	c.progress = progress{at: s.start}
 	c.odds = allOdds{}
 
-	for _, v := range []*int{&model, &s.bitPhase, &s.floor, &itemCount} {
-		*v = c.codeNumber(&c.odds.number, *v)
-	}
+	model = c.codeNumber(&c.odds.number, model)
+	s.bitPhase = c.codeNumber(&c.odds.number, s.bitPhase)
+	s.floor = c.codeNumber(&c.odds.number, s.floor)
+	itemCount = c.codeNumber(&c.odds.number, itemCount)
 	if model >= len(models) || s.bitPhase > 7 || s.floor > s.start {
 		return 0, errRecipe
 	}
@@ -223,43 +239,55 @@ func (c *codec) codeItem(s *segment, it *item, tokens []token) error {
 		return err
 	}
 
-	o := &c.odds
-	out := &s.out
-	it.kind = c.codeSymbol(o.kind[c.lastKind][:], it.kind)
+	it.kind = c.codeSymbol(c.odds.kind[c.lastKind][:], it.kind)
 	c.lastKind = it.kind
 
-	// Framing is the bytes between two streams for SplitStreams, and otherwise a gzip header or trailer.
-	if it.kind == framing && s.recipeKind == streamsRecipe {
+	switch {
+	case it.kind == framing && s.recipeKind == streamsRecipe:
 		return c.codeUncompressed(s, it)
+	case it.kind == framing:
+		return c.codeGzipFraming(s, it)
+	default:
+		return c.codeBlock(s, it, tokens)
 	}
-	if it.kind == framing {
-		it.pad = c.codeSymbol(o.pad[:], it.pad)
-		it.raw = c.codeBytes(it.raw, o.rawBytes[1:], maxGzipHeader)
-		c.floor = c.at // no match reaches back into an earlier gzip member
-		if c.decoding {
-			out.align(it.pad)
-			out.buf = append(reserve(out.buf, len(it.raw), maxOutput), it.raw...)
-		}
-		return c.err
-	}
+}
 
-	// The item is a deflate block.
-	it.final = c.codeFlag(&o.final, it.final)
-	it.size = c.codeNumber(&o.size[bit(it.kind == stored)], it.size)
+// codeGzipFraming codes a gzip header or trailer. It is not part of the plain text, so the recipe has its bytes.
+func (c *codec) codeGzipFraming(s *segment, it *item) error {
+	it.pad = c.codeSymbol(c.odds.pad[:], it.pad)
+	it.raw = c.codeBytes(it.raw, c.odds.rawBytes[1:], maxGzipHeader)
+	c.floor = c.at // no match reaches back into an earlier gzip member
+	if c.decoding {
+		s.out.align(it.pad)
+		s.out.buf = append(reserve(s.out.buf, len(it.raw), maxOutput), it.raw...)
+	}
+	return c.err
+}
+
+// codeBlock codes an item that is a deflate block.
+func (c *codec) codeBlock(s *segment, it *item, tokens []token) error {
+	it.final = c.codeFlag(&c.odds.final, it.final)
+	it.size = c.codeNumber(&c.odds.size[bit(it.kind == stored)], it.size)
 	if it.size > len(s.text)-c.at {
 		return errRecipe
 	}
-	if it.kind == stored && it.size > maxStoredSize {
+
+	if it.kind == stored {
+		return c.codeStored(s, it)
+	}
+	return c.codeHuffman(it, tokens, &s.out)
+}
+
+// codeStored codes the rest of an item that is a stored block. In the blob, such a block has padding up to the next
+// byte, its size, the complement of its size, and then the text itself.
+func (c *codec) codeStored(s *segment, it *item) error {
+	if it.size > maxStoredSize {
 		return errRecipe
 	}
-	if it.kind != stored {
-		return c.codeHuffman(it, tokens, out)
-	}
 
-	// A stored block has padding up to the next byte, its size, the complement of its size, and then the text
-	// itself.
-	it.pad = c.codeSymbol(o.pad[:], it.pad)
+	it.pad = c.codeSymbol(c.odds.pad[:], it.pad)
 	if c.decoding {
+		out := &s.out
 		out.put(bit(it.final), 3)
 		out.align(it.pad)
 		out.put(it.size, 16)
@@ -320,19 +348,25 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 		return err
 	}
 
-	var counts histogram
-	if !c.decoding {
-		if it.kind == dynamic {
-			counts.count(tokens)
-			c.encodeHeader(it, &counts)
-		}
-		return c.err
+	if c.decoding {
+		c.decoded = tokens
+		return c.rebuildHuffman(it, tokens, out)
 	}
+	if it.kind == dynamic {
+		var counts histogram
+		counts.count(tokens)
+		c.encodeHeader(it, &counts)
+	}
+	return c.err
+}
+
+// rebuildHuffman decodes the header of a fixed or dynamic block, and writes the block with its tokens to out.
+func (c *codec) rebuildHuffman(it *item, tokens []token, out *bitWriter) error {
+	var counts histogram
+	counts.count(tokens)
 
 	// Write the header. If an earlier segment has written it, only its code lengths are needed, and its bits
 	// are discarded.
-	c.decoded = tokens
-	counts.count(tokens)
 	lengths := fixedCodes
 	header := out
 	if !it.hasHeader {
@@ -365,7 +399,10 @@ func (c *codec) codeHuffman(it *item, tokens []token, out *bitWriter) error {
 // zlibStyle predicts the header exactly, it codes only that style. Otherwise it codes rawStyle, and then the
 // header's bits.
 func (c *codec) encodeHeader(it *item, counts *histogram) {
-	otherStyle := goStyle + zlibStyle - c.lastStyle
+	otherStyle := goStyle
+	if c.lastStyle == goStyle {
+		otherStyle = zlibStyle
+	}
 	for _, style := range []int{c.lastStyle, otherStyle} {
 		w := bitWriter{buf: make([]byte, 0, maxOverrun)}
 		predictHeader(style, *counts, &w)
@@ -384,7 +421,7 @@ func (c *codec) encodeHeader(it *item, counts *histogram) {
 // lengths. It reports whether the header is valid.
 func (c *codec) decodeHeader(counts *histogram, lengths *codeLengths, w *bitWriter) (valid bool) {
 	style := c.codeSymbol(c.odds.style[:], ignored)
-	if style < rawStyle {
+	if style == goStyle || style == zlibStyle {
 		*lengths = predictHeader(style, *counts, w)
 		return true
 	}
@@ -392,7 +429,8 @@ func (c *codec) decodeHeader(counts *histogram, lengths *codeLengths, w *bitWrit
 	r := bitReader{buf: make([]byte, maxOverrun+8)}
 	raw := c.codeBytes(nil /* ignored */, c.odds.rawBytes[:1], maxOverrun)
 	r.end = copy(r.buf, raw)
-	if style != rawStyle || !r.readDynamicHeader(lengths) {
+	isUnknownStyle := style != rawStyle
+	if isUnknownStyle || !r.readDynamicHeader(lengths) {
 		return false
 	}
 	w.copyBits(r.buf, r.pos)

@@ -68,9 +68,14 @@ func (c *coder) readByte() {
 // finish ends the encoding, and returns the complete output.
 func (c *coder) finish() []byte { return binary.BigEndian.AppendUint32(c.buf, c.low) }
 
+// widthForTrue returns the part of a range's width that a true flag keeps, for odds with the given bias.
+func widthForTrue(width uint64, bias int32) uint64 {
+	return (width * uint64(bias+oneHalf)) >> probabilityBits
+}
+
 // codeFlag codes one flag with the probability in o, and adapts that probability. It returns the flag's value.
 func (c *coder) codeFlag(o *odds, v bool) bool {
-	mid := c.low + uint32(uint64(c.high-c.low)*uint64(o.bias+oneHalf)>>probabilityBits)
+	mid := c.low + uint32(widthForTrue(uint64(c.high-c.low), o.bias))
 	if c.decoding {
 		v = c.input <= mid
 	}
@@ -113,17 +118,19 @@ func (c *coder) codeTrueFlags(o *odds, limit int) (n int) {
 		return 0
 	}
 
-	// A true flag only lowers high. Below minWidth, high would get the same top byte as low, or fall below the
-	// input.
-	minWidth := uint64(c.low|(1<<24-1)) + 1 - uint64(c.low)
+	// A true flag only lowers high. It completes a byte if high falls below nextTopByte, the first number whose top
+	// byte is higher than that of low.
+	nextTopByte := (uint64(c.low>>24) + 1) << 24
+	minWidth := nextTopByte - uint64(c.low)
 	if c.decoding {
+		// The decoded flag is true only if the input stays within the range.
 		minWidth = max(minWidth, uint64(c.input-c.low))
 	}
 
 	width := uint64(c.high - c.low)
 	bias := o.bias
 	for ; n < limit; n++ {
-		next := width * uint64(bias+oneHalf) >> probabilityBits
+		next := widthForTrue(width, bias)
 		if next < minWidth {
 			break
 		}
@@ -139,15 +146,13 @@ func (c *coder) codeTrueFlags(o *odds, limit int) (n int) {
 // codeSymbol codes a value below len(tree), which must be a power of 2. It codes the bits from the highest one
 // down. tree is a binary tree with its root at index 1, so the odds of each bit depend on all bits before it.
 func (c *coder) codeSymbol(tree []odds, v int) int {
-	i := 1
-	for bit := len(tree) / 2; bit > 0; bit /= 2 {
-		set := c.codeFlag(&tree[i], v&bit != 0)
-		i *= 2
-		if set {
-			i++
-		}
+	// The index of a node is a 1, followed by the bits so far. In the end, that 1 has the value len(tree).
+	index := 1
+	for mask := len(tree) / 2; mask > 0; mask /= 2 {
+		isSet := c.codeFlag(&tree[index], v&mask != 0)
+		index = 2*index + bit(isSet)
 	}
-	return i - len(tree)
+	return index - len(tree)
 }
 
 // numberOdds has the odds for codeNumber.
@@ -160,12 +165,14 @@ type numberOdds struct {
 // leading 1. For example, 6 is 110 in binary, so it is coded as the length 3 and the bits 1 and 0.
 func (c *coder) codeNumber(o *numberOdds, v int) int {
 	size := c.codeSymbol(o.size[:], bits.Len(uint(v)))
-	n := min(size, 1)
+	if size == 0 {
+		return 0
+	}
+
+	n := 1 // the leading 1
 	for i := size - 2; i >= 0; i-- {
-		n *= 2
-		if c.codeFlag(&o.bits[size][i], v>>i&1 != 0) {
-			n++
-		}
+		isSet := c.codeFlag(&o.bits[size][i], v&(1<<i) != 0)
+		n = 2*n + bit(isSet)
 	}
 	return n
 }

@@ -23,6 +23,8 @@ type token uint32
 const (
 	// firstLength is the value of the shortest match. All lower values are literals.
 	firstLength = 256
+	// length258 is the value of the longest match.
+	length258 = 511
 	// altLength258 is the value of a match of 258 bytes that is written in an unusual way: as the symbol for 227 with 31
 	// in its extra bits, although that length has a symbol of its own.
 	altLength258 = 512
@@ -57,6 +59,12 @@ func (t token) length() int { return int(valueInfo[t.value()].length) }
 // the number of extra bits that select a value in it.
 type symbolSpan struct{ base, extra uint16 }
 
+// extraBits returns s.extra. The mask does not change it, but lets the compiler omit the check for a large shift.
+func (s symbolSpan) extraBits() int { return int(s.extra & 15) }
+
+// pick returns the value or distance that the extra bits at the low end of input select.
+func (s symbolSpan) pick(input uint64) int { return int(s.base) + int(input&(1<<s.extraBits()-1)) }
+
 // These lookup tables are filled by init. Some are larger than necessary, so that their indexes need no bounds checks.
 var (
 	valueSpan  [litSymbols]symbolSpan                // by the symbol for a literal or a length
@@ -67,15 +75,26 @@ var (
 )
 
 func init() {
-	// Literals and the first 8 lengths (the symbols 257 to 264) have no extra bits. After them, the number of
-	// extra bits grows by one every 4 symbols.
+	initValueTables()
+	initDistanceTables()
+	initFixedCodes()
+}
+
+// initValueTables fills valueSpan and valueInfo. It hands out the values v to the symbols s, in order.
+func initValueTables() {
 	v := 0
 	for s := range lastLengthSymbol {
 		if s == endOfBlock {
 			continue
 		}
-		valueSpan[s] = symbolSpan{uint16(v), uint16(max(s-261, 0) / 4)}
-		for range 1 << valueSpan[s].extra {
+
+		// The symbols below 265 have no extra bits. From there on, every 4 symbols have one more.
+		extra := 0
+		if s >= 265 {
+			extra = 1 + (s-265)/4
+		}
+		valueSpan[s] = symbolSpan{uint16(v), uint16(extra)}
+		for range 1 << extra {
 			valueInfo[v].symbol = uint16(s)
 			valueInfo[v].length = 1
 			if v >= firstLength {
@@ -85,24 +104,33 @@ func init() {
 		}
 	}
 
-	// The loop has given the length 258 to the symbol before the last. Keep that form as altLength258, and give the
-	// usual value its own symbol.
-	valueSpan[lastLengthSymbol].base = altLength258 - 1
-	valueInfo[altLength258] = valueInfo[altLength258-1]
-	valueInfo[altLength258-1].symbol = lastLengthSymbol
+	// The loop has given length258 to the symbol before the last. Keep that form as altLength258, and give
+	// length258 its own symbol.
+	valueInfo[altLength258] = valueInfo[length258]
+	valueInfo[length258].symbol = lastLengthSymbol
+	valueSpan[lastLengthSymbol].base = length258
+}
 
-	// The first 4 distances have no extra bits. After them, the number of extra bits grows every 2 symbols.
+// initDistanceTables fills distSpan and distSymbol. It hands out the distances d to the symbols s, in order.
+func initDistanceTables() {
 	distSymbol[0] = noDistance
 	d := 1
 	for s := range noDistance {
-		distSpan[s] = symbolSpan{uint16(d), uint16(max(s-2, 0) / 2)}
-		for range 1 << distSpan[s].extra {
+		// The symbols below 4 have no extra bits. From there on, every 2 symbols have one more.
+		extra := 0
+		if s >= 4 {
+			extra = 1 + (s-4)/2
+		}
+		distSpan[s] = symbolSpan{uint16(d), uint16(extra)}
+		for range 1 << extra {
 			distSymbol[d] = uint8(s)
 			d++
 		}
 	}
+}
 
-	// The fixed codes are defined by ranges of symbols (RFC 1951, section 3.2.6).
+// initFixedCodes fills fixedCodes, which are defined by ranges of symbols (RFC 1951, section 3.2.6).
+func initFixedCodes() {
 	fixedRanges := []struct{ end, length int }{{144, 8}, {256, 9}, {280, 7}, {litSymbols, 8}, {len(fixedCodes), 5}}
 	s := 0
 	for _, r := range fixedRanges {
@@ -200,30 +228,61 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, endsBlock 
 		return false
 	}
 
-	// Precompute the bits for each value and each distance symbol. A literal has a distance of zero bits, so
-	// the loop below writes literals and matches in the same way, without a branch that is hard to predict.
-	//
-	// An entry of valueCodes has the number of bits in its low byte. Above that, it has the code and then the
-	// extra bits.
-	var valueCodes [1024]uint32
+	var table tokenCodes
+	table.fill(lengths, codes[:])
+	w.putTokens(tokens, &table)
+	if endsBlock {
+		w.put(int(codes[endOfBlock]), uint(lengths[endOfBlock]))
+	}
+	return true
+}
+
+// tokenCodes has the precomputed bits for the tokens of one block. A literal has a distance of zero bits, so
+// literals and matches are written in the same way, without a branch that is hard to predict.
+type tokenCodes struct {
+	values [1024]valueCode       // by the value of a token
+	dists  [distSymbols]distCode // by the symbol for a distance
+}
+
+// A valueCode packs the bits for a value with their number. They are the code of its symbol and the extra bits.
+type valueCode uint32
+
+func newValueCode(bits, size uint32) valueCode { return valueCode(bits<<8 | size) }
+
+func (c valueCode) bits() uint64 { return uint64(c >> 8) }
+func (c valueCode) size() uint   { return uint(c & 63) }
+
+// A distCode describes how to write the distances of one symbol.
+type distCode struct {
+	code, codeSize uint16
+	base           uint16 // the distance for which the extra bits are 0
+	size           uint16 // the number of bits in the code and the extra bits together
+}
+
+// bits returns the code, followed by the extra bits for dist.
+func (c *distCode) bits(dist int) uint64 {
+	extra := uint64(uint16(dist) - c.base)
+	return uint64(c.code) | extra<<(c.codeSize&63)
+}
+
+// fill computes the table from the length and the Huffman code of each symbol.
+func (t *tokenCodes) fill(lengths *codeLengths, codes []uint16) {
 	for v := range numValues {
 		s := valueInfo[v].symbol
-		extra := uint32(min(v, altLength258-1)) - uint32(valueSpan[s].base)
-		valueCodes[v] = (uint32(codes[s])|extra<<lengths[s])<<8 | (uint32(lengths[s]) + uint32(valueSpan[s].extra))
+		span := valueSpan[s]
+		extra := uint32(min(v, length258)) - uint32(span.base) // altLength258 stands for the same length
+		t.values[v] = newValueCode(uint32(codes[s])|extra<<lengths[s], uint32(lengths[s])+uint32(span.extra))
 	}
 
-	// In distCodes, size is the length of the code, and total includes the extra bits.
-	var distCodes [distSymbols]struct{ code, base, size, total uint16 }
 	for s, span := range distSpan[:noDistance] {
-		d := &distCodes[s]
-		d.code = codes[litSymbols+s]
-		d.base = span.base
-		d.size = uint16(lengths[litSymbols+s])
-		d.total = d.size + span.extra
+		codeSize := uint16(lengths[litSymbols+s])
+		t.dists[s] = distCode{code: codes[litSymbols+s], codeSize: codeSize, base: span.base, size: codeSize + span.extra}
 	}
+}
 
-	// The loop works on local copies of the writer's fields. Its masks on shift counts do not change their
-	// values. They let the compiler omit the checks for shifts that are too large.
+// putTokens is the inner loop of Join, so it works on local copies of the writer's fields. The masks on its shift
+// counts do not change their values. They let the compiler omit the checks for shifts that are too large.
+func (w *bitWriter) putTokens(tokens []token, table *tokenCodes) {
 	buf := reserve(w.buf, 6*len(tokens)+8, maxOutput)
 	outPos := len(w.buf)
 	acc := w.acc
@@ -235,36 +294,33 @@ func (w *bitWriter) writeTokens(tokens []token, lengths *codeLengths, endsBlock 
 		threeLiterals := k+2 < len(tokens) && (t|tokens[k+1]|tokens[k+2]).dist() == 0
 		if threeLiterals {
 			// Three literals take at most 45 bits, so they fit into acc together.
-			a := valueCodes[uint8(t)]
-			b := valueCodes[uint8(tokens[k+1])]
-			c := valueCodes[uint8(tokens[k+2])]
-			joined := uint64(c>>8)<<(b&63) | uint64(b>>8)
-			joined = joined<<(a&63) | uint64(a>>8)
+			a := table.values[uint8(t)]
+			b := table.values[uint8(tokens[k+1])]
+			c := table.values[uint8(tokens[k+2])]
+			joined := c.bits()<<b.size() | b.bits()
+			joined = joined<<a.size() | a.bits()
 			acc |= joined << (accBits & 63)
-			accBits += uint((a + b + c) & 255)
+			accBits += a.size() + b.size() + c.size()
 			k += 3
 		} else {
-			v := valueCodes[t.value()]
-			d := &distCodes[distSymbol[t.dist()]%distSymbols]
-			acc |= uint64(v>>8) << (accBits & 63)
-			accBits += uint(v & 255)
-			acc |= (uint64(d.code) | uint64(uint16(t.dist())-d.base)<<(d.size&63)) << (accBits & 63)
-			accBits += uint(d.total)
+			v := table.values[t.value()]
+			d := &table.dists[distSymbol[t.dist()]%distSymbols]
+			acc |= v.bits() << (accBits & 63)
+			accBits += v.size()
+			acc |= d.bits(t.dist()) << (accBits & 63)
+			accBits += uint(d.size)
 			k++
 		}
 
 		// Store all 8 bytes, but advance only past the complete ones.
 		binary.LittleEndian.PutUint64(buf[outPos:outPos+8:outPos+8], acc)
-		outPos += int(accBits >> 3)
-		acc = acc >> (accBits & 56)
-		accBits = accBits & 7
+		completeBytes := accBits / 8
+		outPos += int(completeBytes)
+		acc >>= (8 * completeBytes) & 63
+		accBits %= 8
 	}
 
 	w.buf = buf[:outPos]
 	w.acc = acc
 	w.accBits = accBits
-	if endsBlock {
-		w.put(int(codes[endOfBlock]), uint(lengths[endOfBlock]))
-	}
-	return true
 }

@@ -1,7 +1,8 @@
 package reflate
 
 // This file has the model of Go's encoder at level 1, up to Go 1.26. Go's linker compresses debug sections
-// with it. A model imitates an encoder, in order to predict its tokens.
+// with it. A model imitates an encoder, in order to predict its tokens: literal bytes, and matches that repeat
+// earlier text.
 //
 // That encoder has no hash chains. For each hash of 4 bytes it remembers only the last position, and only of
 // the positions at which it has searched. The longer it finds no match, the more positions it skips between
@@ -33,14 +34,15 @@ func (f *fastSearch) begin(at int) {
 
 // visit records a position in the table. It returns the previous position with the same hash, or -1.
 func (f *fastSearch) visit(text []byte, at int) int {
-	slot := &f.table[load32(text, at)*0x1e35a7bd>>(32-fastHashBits)]
+	hash := (load32(text, at) * 0x1e35a7bd) >> (32 - fastHashBits) // the encoder's own hash
+	slot := &f.table[hash]
 	previous := int(*slot) - 1
 	*slot = uint32(at + 1)
 	return previous
 }
 
-// warmUp fills the table by running the model over the history, which is the text before start. A segment is
-// coded on its own, so this is only an approximation of the real encoder's table.
+// warmUp fills the table by running the model over the text from m.floor, the first position to which a match may
+// refer, to start. The real encoder may have seen more text before that, so this only approximates its table.
 func (m *matcher) warmUp(start int) {
 	clear(m.fast.table[:])
 	m.fast.begin(m.floor)
@@ -71,16 +73,19 @@ func (m *matcher) predictFast(at, end int) token {
 		return literal
 	default:
 		// Search here, and step a little further to the next search than the last time.
-		search.next = at + search.skip/fastSkipScale
-		search.skip += search.skip / fastSkipScale
+		step := search.skip / fastSkipScale
+		search.next = at + step
+		search.skip += step
 		if search.next > end-fastMargin {
+			// If the next search would be in the margin, the encoder omits this one too, and ends with literals.
 			search.next = end
 			return literal
 		}
 	}
 
 	candidate := search.visit(m.text, at)
-	if candidate < max(at-window, m.floor) || load32(m.text, candidate) != load32(m.text, at) {
+	isInReach := candidate >= max(at-window, m.floor)
+	if !isInReach || load32(m.text, candidate) != load32(m.text, at) {
 		return literal
 	}
 	length := matchLength(m.text, candidate, at, min(maxMatch, end-at))

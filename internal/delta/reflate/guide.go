@@ -31,23 +31,29 @@ func JoinGuided(ctx context.Context, guide, recipe io.Reader, blob io.Writer, wo
 func Disagreement(blob, guide []byte) (share float64, known bool) {
 	const minMatches = 64
 
-	// Collect the matches of both. Errors are expected, since the inputs are cut off.
+	// Read both as guides, since that collects their matches. Errors are expected, since the inputs are cut off.
 	blobReader := newGuide(bytes.NewReader(blob))
 	guideReader := newGuide(bytes.NewReader(guide))
 	_, _ = io.Copy(io.Discard, guideReader)
 	_, _ = io.CopyN(io.Discard, blobReader, guideReader.bytesRead)
 
-	missing := 0
-	guideHints := guideReader.hints
-	for _, h := range blobReader.hints[:blobReader.hintsRead] {
-		for len(guideHints) > 0 && guideHints[0].at < h.at {
-			guideHints = guideHints[1:]
-		}
-		missing += bit(len(guideHints) == 0 || guideHints[0] != h)
-	}
+	blobMatches := blobReader.hints[:blobReader.hintsRead]
+	missing := countMissing(blobMatches, guideReader.hints)
+	share = float64(missing) / float64(max(len(blobMatches), 1))
+	return share, len(blobMatches) >= minMatches
+}
 
-	share = float64(missing) / float64(max(blobReader.hintsRead, 1))
-	return share, blobReader.hintsRead >= minMatches
+// countMissing returns how many of the wanted hints are not among the available ones. Both are sorted by position.
+func countMissing(wanted, available []hint) (missing int) {
+	for _, h := range wanted {
+		for len(available) > 0 && available[0].at < h.at {
+			available = available[1:]
+		}
+		if len(available) == 0 || available[0] != h {
+			missing++
+		}
+	}
+	return missing
 }
 
 // A hint is a match that the guide has.
@@ -87,13 +93,15 @@ func (g *guide) Read(p []byte) (int, error) {
 	g.unread = g.unread[n:]
 	g.bytesRead += int64(n)
 
-	// Count the hints that begin in the returned text. The positions wrap around at 32 bits, so compare them
-	// by the sign of their difference.
-	for g.hintsRead < len(g.hints) && int32(g.hints[g.hintsRead].at-uint32(g.bytesRead)) < 0 {
+	for g.hintsRead < len(g.hints) && g.hasRead(g.hints[g.hintsRead]) {
 		g.hintsRead++
 	}
 	return n, nil
 }
+
+// hasRead reports whether a hint begins in the text that Read has returned. The positions wrap around at 32 bits,
+// so they are compared by the sign of their difference.
+func (g *guide) hasRead(h hint) bool { return int32(h.at-uint32(g.bytesRead)) < 0 }
 
 // parseSegment parses the next part of the blob, and adds its text to g.unread and its matches to g.hints. If
 // the blob is cut off, the part before the cut is still used.
@@ -134,9 +142,11 @@ func (g *guide) skipSegment(s *segment) error {
 // segment's text must end where the guide has stopped reading.
 func (g *guide) moveHintsTo(s *segment) {
 	s.hints = append(s.hints[:0], g.hints[:g.hintsRead]...)
+	textStart := uint32(g.bytesRead) - uint32(len(s.text)) // the position of s.text in the whole text
 	for i := range s.hints {
-		s.hints[i].at -= uint32(g.bytesRead) - uint32(len(s.text))
+		s.hints[i].at -= textStart
 	}
+
 	g.hints = append(g.hints[:0], g.hints[g.hintsRead:]...)
 	g.hintsRead = 0
 }
@@ -148,10 +158,11 @@ func (m *matcher) predictGuided(at, end int) token {
 		m.hints = m.hints[1:]
 	}
 
-	if len(m.hints) > 0 {
-		// The match must fit into this block, and may not begin before the current gzip member.
-		if h := m.hints[0]; int(h.at) == at && h.token.length() <= end-at && h.token.dist() <= at-m.floor {
-			return h.token
+	if len(m.hints) > 0 && int(m.hints[0].at) == at {
+		// The match must fit into this block, and its source may not begin before the current gzip member.
+		match := m.hints[0].token
+		if at+match.length() <= end && at-match.dist() >= m.floor {
+			return match
 		}
 	}
 	return token(m.text[at])

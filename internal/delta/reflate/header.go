@@ -26,19 +26,31 @@ const (
 
 // predictHeader returns the code lengths that an encoder of the given style chooses for a block with these
 // counts of symbols. It also writes the header that the encoder would write, from after the block type.
-// bitreader.go describes the form of a header.
 func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengths) {
-	buildLengths := huffmanLengths
-	if style == goStyle {
-		buildLengths = packageMergeLengths
-		if slices.Max(counts[litSymbols:]) == 0 {
-			// Go gives one distance a code even if the block has no matches.
-			counts[litSymbols] = 1
-		}
+	if style == goStyle && slices.Max(counts[litSymbols:]) == 0 {
+		// Go gives one distance a code even if the block has no matches.
+		counts[litSymbols] = 1
 	}
-	buildLengths(counts[:litSymbols], maxCodeLength, lengths[:litSymbols])
-	buildLengths(counts[litSymbols:], maxCodeLength, lengths[litSymbols:])
+	buildLengths(style, counts[:litSymbols], maxCodeLength, lengths[:litSymbols])
+	buildLengths(style, counts[litSymbols:], maxCodeLength, lengths[litSymbols:])
 
+	writeHeader(style, &lengths, w)
+	return lengths
+}
+
+// buildLengths sets code lengths of at most limit bits for symbols with the given counts, with the algorithm of
+// a style. lengths must be all zero.
+func buildLengths(style int, counts []uint32, limit int, lengths []uint8) {
+	if style == goStyle {
+		packageMergeLengths(counts, limit, lengths)
+	} else {
+		huffmanLengths(counts, limit, lengths)
+	}
+}
+
+// writeHeader writes the header for a block with these code lengths. It has three counts, then a Huffman code for
+// the header symbols, and then the lengths as such symbols (RFC 1951, section 3.2.7).
+func writeHeader(style int, lengths *codeLengths, w *bitWriter) {
 	// Turn the code lengths into header symbols. In Go's style, a run may continue from one alphabet into the other.
 	lit := trimZeros(lengths[:litSymbols], minLitCount)
 	dist := trimZeros(lengths[litSymbols:], minDistCount)
@@ -50,35 +62,48 @@ func predictHeader(style int, counts histogram, w *bitWriter) (lengths codeLengt
 		runs = appendRuns(runs, dist)
 	}
 
-	// Build the code for the header symbols.
-	var (
-		headerCounts             [len(headerSymbolOrder)]uint32
-		headerLengths, reordered [len(headerSymbolOrder)]uint8
-		headerCodes              [len(headerSymbolOrder)]uint16
-	)
-	for _, r := range runs {
-		headerCounts[r.symbol]++
-	}
-	buildLengths(headerCounts[:], maxHeaderCodeLength, headerLengths[:])
-	assignCodes(headerLengths[:], headerCodes[:]) // lengths from buildLengths always form a valid code
+	code := newHeaderCode(style, runs)
+	var reordered [len(headerSymbolOrder)]uint8
 	for i, s := range headerSymbolOrder {
-		reordered[i] = headerLengths[s]
+		reordered[i] = code.lengths[s]
 	}
-	list := trimZeros(reordered[:], minHeaderCount)
+	listedLengths := trimZeros(reordered[:], minHeaderCount)
 
-	// Write the three counts of 5, 5 and 4 bits, the code for the header symbols, and then these symbols.
-	w.put((len(lit)-minLitCount)|(len(dist)-minDistCount)<<5|(len(list)-minHeaderCount)<<10, 14)
-	for _, n := range list {
-		w.put(int(n), 3)
+	w.put(len(lit)-minLitCount, 5)
+	w.put(len(dist)-minDistCount, 5)
+	w.put(len(listedLengths)-minHeaderCount, 4)
+	for _, length := range listedLengths {
+		w.put(int(length), 3)
 	}
 	for _, r := range runs {
-		w.put(int(headerCodes[r.symbol]), uint(headerLengths[r.symbol]))
-		if r.symbol >= repeatPrevious {
-			span := repeatSpans[r.symbol-repeatPrevious]
-			w.put(int(r.count)-int(span.base), uint(span.extra))
-		}
+		code.writeRun(r, w)
 	}
-	return lengths
+}
+
+// headerCode is the Huffman code for the header symbols.
+type headerCode struct {
+	lengths [len(headerSymbolOrder)]uint8
+	codes   [len(headerSymbolOrder)]uint16
+}
+
+// newHeaderCode returns the code that an encoder of the given style chooses for these runs.
+func newHeaderCode(style int, runs []run) (c headerCode) {
+	var counts [len(headerSymbolOrder)]uint32
+	for _, r := range runs {
+		counts[r.symbol]++
+	}
+	buildLengths(style, counts[:], maxHeaderCodeLength, c.lengths[:])
+	assignCodes(c.lengths[:], c.codes[:]) // lengths from buildLengths always form a valid code
+	return c
+}
+
+// writeRun writes a header symbol. One that repeats a length is followed by extra bits for its count.
+func (c *headerCode) writeRun(r run, w *bitWriter) {
+	w.put(int(c.codes[r.symbol]), uint(c.lengths[r.symbol]))
+	if r.symbol >= repeatPrevious {
+		span := repeatSpans[r.symbol-repeatPrevious]
+		w.put(int(r.count)-int(span.base), uint(span.extra))
+	}
 }
 
 // trimZeros removes the zeros at the end of b, but keeps at least minLen elements.
@@ -117,6 +142,16 @@ func appendRuns(runs []run, lengths []uint8) []run {
 	return runs
 }
 
+// A leaf is a symbol that occurs. It has its count above its symbol, so that sorting orders the leaves by both.
+type leaf uint32
+
+const leafSymbolBits = 9
+
+func newLeaf(symbol int, count uint32) leaf { return leaf(count<<leafSymbolBits | uint32(symbol)) }
+
+func (l leaf) symbol() int   { return int(l % (1 << leafSymbolBits)) }
+func (l leaf) count() uint32 { return uint32(l >> leafSymbolBits) }
+
 // packageMergeLengths sets the best code lengths of at most limit bits for symbols with the given counts.
 // lengths must be all zero.
 //
@@ -128,12 +163,10 @@ func appendRuns(runs []run, lengths []uint8) []run {
 //
 // It breaks ties as Go does: a package comes before a leaf, and a lower symbol before a higher one.
 func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
-	// A leaf has its count above its symbol, so that sorting orders the leaves by both.
-	const symbolBits = 9
-	leaves := make([]uint32, 0, litSymbols)
-	for s, n := range counts {
-		if n > 0 {
-			leaves = append(leaves, n<<symbolBits|uint32(s))
+	leaves := make([]leaf, 0, litSymbols)
+	for s, count := range counts {
+		if count > 0 {
+			leaves = append(leaves, newLeaf(s, count))
 			lengths[s] = 1
 		}
 	}
@@ -144,26 +177,12 @@ func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 	slices.Sort(leaves)
 	limit = min(limit, n-1)
 
-	// Build the lists. leavesBefore[level][i] is the number of leaves among the first i entries of that level's list.
+	// Build the lists. Each one needs only the previous one, so two buffers take turns.
 	var leavesBefore [maxCodeLength][2 * litSymbols]uint16
 	previous := make([]uint32, 0, 2*litSymbols)
 	list := make([]uint32, 0, 2*litSymbols)
 	for level := range limit {
-		for leaf, pair := 0, 0; leaf < n || pair+1 < len(previous); {
-			takesPackage := pair+1 < len(previous)
-			if takesPackage && leaf < n {
-				takesPackage = previous[pair]+previous[pair+1] <= leaves[leaf]>>symbolBits
-			}
-
-			if takesPackage {
-				list = append(list, previous[pair]+previous[pair+1])
-				pair += 2
-			} else {
-				list = append(list, leaves[leaf]>>symbolBits)
-				leaf++
-			}
-			leavesBefore[level][len(list)] = uint16(leaf)
-		}
+		list = mergeList(list, leaves, previous, leavesBefore[level][:])
 		previous, list = list, previous[:0]
 	}
 
@@ -172,11 +191,31 @@ func packageMergeLengths(counts []uint32, limit int, lengths []uint8) {
 	selected := 2*n - 2
 	for level := limit - 1; level >= 0; level-- {
 		selectedLeaves := int(leavesBefore[level][selected])
-		for _, leaf := range leaves[:selectedLeaves] {
-			lengths[leaf&(1<<symbolBits-1)] = uint8(limit - level)
+		for _, l := range leaves[:selectedLeaves] {
+			lengths[l.symbol()] = uint8(limit - level)
 		}
-		selected = 2 * (selected - selectedLeaves)
+		selectedPackages := selected - selectedLeaves
+		selected = 2 * selectedPackages
 	}
+}
+
+// mergeList fills an empty list with the counts of the leaves and of the packages from the previous list, in
+// ascending order. It sets leavesBefore[i] to the number of leaves among the first i entries.
+func mergeList(list []uint32, leaves []leaf, previous []uint32, leavesBefore []uint16) []uint32 {
+	used := 0 // the number of leaves in list
+	for used < len(leaves) || len(previous) >= 2 {
+		hasLeaf := used < len(leaves)
+		hasPackage := len(previous) >= 2
+		if !hasLeaf || (hasPackage && previous[0]+previous[1] <= leaves[used].count()) {
+			list = append(list, previous[0]+previous[1])
+			previous = previous[2:]
+		} else {
+			list = append(list, leaves[used].count())
+			used++
+		}
+		leavesBefore[len(list)] = uint16(used)
+	}
+	return list
 }
 
 // A node is a leaf or an inner node of a Huffman tree.
@@ -188,20 +227,28 @@ type node struct {
 	id uint16
 }
 
+// parentOf returns a new inner node above a and b.
+func parentOf(a, b node, id uint16) node {
+	count := a.weight>>8 + b.weight>>8
+	height := max(a.weight&255, b.weight&255) + 1
+	return node{count<<8 + height, id}
+}
+
 // siftDown moves heap[i] down to its place in a min-heap. It treats equal weights exactly as zlib does, since
 // that determines the code lengths.
 func siftDown(heap []node, i int) {
-	v := heap[i]
-	for j := 2*i + 1; j < len(heap); i, j = j, 2*j+1 {
-		if j+1 < len(heap) && heap[j+1].weight <= heap[j].weight {
-			j++
+	moving := heap[i]
+	for child := 2*i + 1; child < len(heap); child = 2*i + 1 {
+		if child+1 < len(heap) && heap[child+1].weight <= heap[child].weight {
+			child++
 		}
-		if v.weight <= heap[j].weight {
+		if moving.weight <= heap[child].weight {
 			break
 		}
-		heap[i] = heap[j]
+		heap[i] = heap[child]
+		i = child
 	}
-	heap[i] = v
+	heap[i] = moving
 }
 
 // huffmanLengths sets code lengths of at most limit bits for symbols with the given counts. lengths must be
@@ -211,53 +258,12 @@ func siftDown(heap []node, i int) {
 // code length of a symbol is its depth in that tree. It breaks ties, and shortens codes that are too long,
 // exactly as zlib does.
 func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
-	heap := make([]node, 0, litSymbols)
-	maxSymbol := -1
-	for s, n := range counts {
-		if n > 0 {
-			heap = append(heap, node{n << 8, uint16(s)})
-			maxSymbol = s
-		}
-	}
+	var parent, depth [2 * litSymbols]uint16 // by the id of a node
+	leaves := appendLeafNodes(make([]node, 0, litSymbols), counts)
+	order := buildTree(leaves, parent[:])
 
-	// If fewer than two symbols occur, zlib adds unused ones, so that the code is complete.
-	for len(heap) < 2 {
-		s := 0
-		if maxSymbol < 2 {
-			maxSymbol++
-			s = maxSymbol
-		}
-		heap = append(heap, node{1 << 8, uint16(s)})
-	}
-
-	for i := len(heap)/2 - 1; i >= 0; i-- {
-		siftDown(heap, i)
-	}
-
-	// Build the tree. order lists the nodes as they are joined, so the lightest comes first.
-	var parent, depth [2 * litSymbols]uint16
-	order := make([]uint16, 0, 2*litSymbols)
-	for id := uint16(litSymbols); len(heap) > 1; id++ {
-		a := heap[0]
-		heap[0] = heap[len(heap)-1]
-		heap = heap[:len(heap)-1]
-		siftDown(heap, 0)
-		b := heap[0]
-
-		order = append(order, a.id, b.id)
-		parent[a.id] = id
-		parent[b.id] = id
-
-		// The low 8 bits of a weight are the height, and the bits above them are the count.
-		count := a.weight&^255 + b.weight&^255
-		height := max(a.weight&255, b.weight&255) + 1
-		heap[0] = node{count + height, id}
-		siftDown(heap, 0)
-	}
-
-	// Compute the depths from the root down, and cut them off at the limit. perLength counts the codes of each
-	// length.
-	var perLength [17]int
+	// Compute the depths from the root down, and cut them off at the limit.
+	var perLength [17]int // the number of codes of each length
 	excess := 0
 	for _, id := range slices.Backward(order) {
 		depth[id] = depth[parent[id]] + 1
@@ -265,36 +271,97 @@ func huffmanLengths(counts []uint32, limit int, lengths []uint8) {
 			depth[id] = uint16(limit)
 			excess++
 		}
-		if id < litSymbols {
+		if isSymbol(id) {
 			lengths[id] = uint8(depth[id])
 			perLength[depth[id]]++
 		}
 	}
-	if excess == 0 {
-		return
+
+	if excess > 0 {
+		makeRoom(perLength[:], limit, excess)
+		handOutLengths(perLength[:], limit, order, lengths)
+	}
+}
+
+// isSymbol reports whether the node with this id is a leaf.
+func isSymbol(id uint16) bool { return id < litSymbols }
+
+// appendLeafNodes fills an empty slice with a node for each symbol that occurs.
+func appendLeafNodes(nodes []node, counts []uint32) []node {
+	maxSymbol := -1
+	for s, count := range counts {
+		if count > 0 {
+			nodes = append(nodes, node{count << 8, uint16(s)})
+			maxSymbol = s
+		}
 	}
 
-	// The cut has left more codes than there is room for. Each round makes room by moving a shorter code one
-	// level down, where one of the excess codes becomes its sibling.
-	for ; excess > 0; excess -= 2 {
-		n := limit - 1
-		for perLength[n] == 0 {
-			n--
+	// If fewer than two symbols occur, zlib adds unused ones, so that the code is complete. It takes the symbol
+	// after the highest one if that is at most 2, and otherwise the symbol 0.
+	for len(nodes) < 2 {
+		s := 0
+		if maxSymbol < 2 {
+			maxSymbol++
+			s = maxSymbol
 		}
-		perLength[n]--
-		perLength[n+1] += 2
+		nodes = append(nodes, node{1 << 8, uint16(s)})
+	}
+	return nodes
+}
+
+// buildTree joins the leaves to a tree, and sets the parent of each node. It returns the ids of all nodes but the
+// root in the order of their joining, so the lightest comes first. It overwrites the leaves.
+func buildTree(leaves []node, parent []uint16) (order []uint16) {
+	heap := leaves
+	for i := len(heap)/2 - 1; i >= 0; i-- {
+		siftDown(heap, i)
+	}
+
+	order = make([]uint16, 0, 2*len(leaves))
+	for id := uint16(litSymbols); len(heap) > 1; id++ {
+		// Remove the lightest node.
+		a := heap[0]
+		heap[0] = heap[len(heap)-1]
+		heap = heap[:len(heap)-1]
+		siftDown(heap, 0)
+
+		// Replace the second lightest by the parent of both.
+		b := heap[0]
+		heap[0] = parentOf(a, b, id)
+		siftDown(heap, 0)
+
+		order = append(order, a.id, b.id)
+		parent[a.id] = id
+		parent[b.id] = id
+	}
+	return order
+}
+
+// makeRoom corrects the number of codes of each length, after the cut at the limit has left more codes than there
+// is room for. Each round moves a shorter code one level down, where one of the excess codes becomes its sibling.
+func makeRoom(perLength []int, limit, excess int) {
+	for ; excess > 0; excess -= 2 {
+		length := limit - 1
+		for perLength[length] == 0 {
+			length--
+		}
+		perLength[length]--
+		perLength[length+1] += 2
 		perLength[limit]--
 	}
+}
 
-	// Hand out the corrected lengths, the longest to the lightest symbols.
+// handOutLengths gives the lengths that perLength counts to the symbols in order, the longest to the lightest.
+func handOutLengths(perLength []int, limit int, order []uint16, lengths []uint8) {
 	length := limit
 	for _, id := range order {
-		if id < litSymbols {
-			for perLength[length] == 0 {
-				length--
-			}
-			lengths[id] = uint8(length)
-			perLength[length]--
+		if !isSymbol(id) {
+			continue
 		}
+		for perLength[length] == 0 {
+			length--
+		}
+		lengths[id] = uint8(length)
+		perLength[length]--
 	}
 }

@@ -38,7 +38,7 @@ var fullLimits = segmentLimits{
 //	parseGzipHeader, parseBlockHeader, parseHuffmanBlock, parseGzipTrailer
 //
 // In a file with streams, parseUncompressed takes the place of the first and the last step. If the input ends
-// within an item, a parse method may return any result, since next checks for that first.
+// within an item, a parse method may return any result, since runStep checks for that first.
 type inflater struct {
 	bitReader
 	recipeKind byte
@@ -80,28 +80,37 @@ func (f *inflater) next(s *segment) error {
 	f.rawSize = 0
 
 	for f.step != nil && f.hasRoom(s) {
-		f.fill()
-		from := len(s.text)
-		err := f.step(s)
-		// Check for the end of the input before err, which may be only an effect of the missing bytes.
-		if f.isPastEnd() && f.err != io.EOF {
-			return readError("blob", f.err)
-		}
-		if f.isPastEnd() {
-			return errTruncated
-		}
-		if err != nil {
+		if err := f.runStep(s); err != nil {
 			return err
 		}
-
-		f.memberCRC = crc32.Update(f.memberCRC, crc32.IEEETable, s.text[from:])
-		f.memberSize += int64(len(s.text) - from)
 	}
 
 	f.history = append(f.history[:0], s.tail()...)
 	if f.guide != nil {
 		return f.guide.skipSegment(s)
 	}
+	return nil
+}
+
+// runStep parses one item, and adds its text to the size and the checksum of the current member.
+func (f *inflater) runStep(s *segment) error {
+	f.fill()
+	from := len(s.text)
+	err := f.step(s)
+
+	// Check for the end of the input before err, which may be only an effect of the missing bytes.
+	if f.isPastEnd() {
+		if f.err == io.EOF {
+			return errTruncated
+		}
+		return readError("blob", f.err)
+	}
+	if err != nil {
+		return err
+	}
+
+	f.memberCRC = crc32.Update(f.memberCRC, crc32.IEEETable, s.text[from:])
+	f.memberSize += int64(len(s.text) - from)
 	return nil
 }
 
@@ -116,7 +125,7 @@ func (f *inflater) hasRoom(s *segment) bool {
 // invalidBitsError returns the error for bits that are not valid deflate.
 //
 // Near the end of the input, the parser may have looked at the arbitrary bits after the end. In that case it
-// moves the position past the end, so that next reports a truncated input instead.
+// moves the position past the end, so that runStep reports a truncated input instead.
 func (f *inflater) invalidBitsError(why string) error {
 	const maxTokenBits = 48
 	if f.err != nil && f.pos+maxTokenBits > 8*f.end {
@@ -132,43 +141,21 @@ func (f *inflater) addItem(s *segment, it item) {
 
 // parseGzipHeader parses the header of a gzip member (RFC 1952). The item keeps its bytes as they are.
 func (f *inflater) parseGzipHeader(s *segment) error {
-	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16 // the flags in header[3]
 	const fixedSize = 10
 
 	header := f.appendBytes(nil, fixedSize)
-	if len(header) == 0 || !bytes.HasPrefix([]byte{0x1f, 0x8b, 8}, header[:min(len(header), 3)]) {
+	if !startsLikeGzip(header) {
 		if f.err == nil || f.err == io.EOF {
-			// More input could not make these bytes valid, so keep next from reporting them as truncated.
+			// More input could not make these bytes valid, so keep runStep from reporting them as truncated.
 			f.pos = 0
 		}
 		return decline("it has bytes that are not a gzip member")
 	}
-	// The input is cut off, which next reports.
 	if f.isPastEnd() {
-		return nil
+		return nil // the input is cut off, which runStep reports
 	}
 
-	// Read the optional fields. The extra field begins with its size, and the name and the comment end with a
-	// zero byte.
-	if header[3]&hasExtra != 0 {
-		header = f.appendBytes(header, 2)
-		extraSize := int(binary.LittleEndian.Uint16(header[len(header)-2:]))
-		header = f.appendBytes(header, extraSize)
-	}
-	for _, flag := range []byte{hasName, hasComment} {
-		if header[3]&flag == 0 {
-			continue
-		}
-		for !f.isPastEnd() && len(header) <= maxGzipHeader {
-			header = f.appendBytes(header, 1)
-			if header[len(header)-1] == 0 {
-				break
-			}
-		}
-	}
-	if header[3]&hasSum != 0 {
-		header = f.appendBytes(header, 2)
-	}
+	header = f.appendOptionalFields(header)
 	if len(header) > maxGzipHeader {
 		return decline("a gzip header is longer than 128 KiB")
 	}
@@ -178,14 +165,52 @@ func (f *inflater) parseGzipHeader(s *segment) error {
 	return nil
 }
 
+// startsLikeGzip reports whether b is not empty, and agrees with the magic bytes of gzip as far as it goes.
+func startsLikeGzip(b []byte) bool {
+	magic := []byte{0x1f, 0x8b, 8}
+	n := min(len(b), len(magic))
+	return n > 0 && bytes.Equal(b[:n], magic[:n])
+}
+
+// appendOptionalFields reads the fields that the fixed part of a gzip header announces, and appends them to it.
+func (f *inflater) appendOptionalFields(header []byte) []byte {
+	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
+	flags := header[3]
+
+	if flags&hasExtra != 0 {
+		header = f.appendBytes(header, 2)
+		extraSize := int(binary.LittleEndian.Uint16(header[len(header)-2:]))
+		header = f.appendBytes(header, extraSize)
+	}
+	if flags&hasName != 0 {
+		header = f.appendString(header)
+	}
+	if flags&hasComment != 0 {
+		header = f.appendString(header)
+	}
+	if flags&hasSum != 0 {
+		header = f.appendBytes(header, 2)
+	}
+	return header
+}
+
+// appendString appends a field that ends with a zero byte to a gzip header. It stops once the header is too long.
+func (f *inflater) appendString(header []byte) []byte {
+	for !f.isPastEnd() && len(header) <= maxGzipHeader {
+		header = f.appendBytes(header, 1)
+		if header[len(header)-1] == 0 {
+			break
+		}
+	}
+	return header
+}
+
 // parseGzipTrailer parses the end of a gzip member, and checks its checksum and size.
 func (f *inflater) parseGzipTrailer(s *segment) error {
-	pad := f.take(-f.pos & 7) // the bits up to the next byte
-	it := item{kind: framing, pad: pad}
+	it := item{kind: framing, pad: f.takePadding()}
 	it.raw = f.appendBytes(nil, 8) // the checksum and the size, with 4 bytes each
-	// The input is cut off, which next reports.
 	if f.isPastEnd() {
-		return nil
+		return nil // the input is cut off, which runStep reports
 	}
 	if load32(it.raw, 0) != f.memberCRC || load32(it.raw, 4) != uint32(f.memberSize) {
 		return decline("a gzip member has a wrong checksum or size")
@@ -206,7 +231,7 @@ func (f *inflater) parseGzipTrailer(s *segment) error {
 // parseUncompressed copies bytes that lie between the streams of a file to the plain text. It copies up to the
 // next stream, but at most 64 KiB at a time.
 func (f *inflater) parseUncompressed(s *segment) error {
-	pad := f.take(-f.pos & 7) // the bits up to the next byte
+	pad := f.takePadding()
 	untilStream := f.streams[0] - f.bitOffset()/8
 	if untilStream < 0 {
 		return decline("its streams overlap")
@@ -216,7 +241,7 @@ func (f *inflater) parseUncompressed(s *segment) error {
 	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
 
 	// The matches of the next stream may not refer to these bytes, so memberSize must be 0 when that stream
-	// begins. Set it to -n, because inflater.next adds n after this step.
+	// begins. Set it to -n, because runStep adds n after this step.
 	f.memberSize = int64(-n)
 
 	// Consecutive parts share one item.
@@ -258,32 +283,14 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 	lengths := fixedCodes
 	switch it.kind {
 	case stored:
-		it.pad = f.take(-f.pos & 7) // the bits up to the next byte
-		n := f.take(16)
-		complement := f.take(16)
-		if n != complement^0xffff {
-			return decline("a stored block has a wrong length")
-		}
-
-		from := len(s.text)
-		s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
-		it.size = len(s.text) - from
-		f.addItem(s, it)
-		f.endBlock(it.final)
-		return nil
+		return f.finishStoredBlock(s, it)
 
 	case dynamic:
 		headerStart := f.bitReader
 		if !f.readDynamicHeader(&lengths) {
 			return f.invalidBitsError("a block has an invalid header")
 		}
-
-		// Read the header a second time, with a copy of the reader, to keep its bits.
-		it.raw = make([]byte, 0, (f.pos-headerStart.pos+7)/8)
-		for headerStart.pos < f.pos {
-			count := min(8, f.pos-headerStart.pos)
-			it.raw = append(it.raw, byte(headerStart.take(count)))
-		}
+		it.raw = f.bitsSince(headerStart)
 
 	case framing:
 		// Deflate does not use this block type.
@@ -304,17 +311,61 @@ func (f *inflater) parseBlockHeader(s *segment) error {
 	return nil
 }
 
+// finishStoredBlock parses a stored block from after its type, and adds its item.
+func (f *inflater) finishStoredBlock(s *segment, it item) error {
+	it.pad = f.takePadding()
+	n := f.take(16)
+	complement := f.take(16)
+	if n != complement^0xffff {
+		return decline("a stored block has a wrong length")
+	}
+
+	from := len(s.text)
+	s.text = f.appendBytes(reserve(s.text, n+slack, maxText), n)
+	it.size = len(s.text) - from
+	f.addItem(s, it)
+	f.endBlock(it.final)
+	return nil
+}
+
+// bitsSince returns the bits that were consumed since earlier was copied from the reader. The buffer must not have
+// been filled in between.
+func (f *inflater) bitsSince(earlier bitReader) []byte {
+	raw := make([]byte, 0, (f.pos-earlier.pos+7)/8)
+	for earlier.pos < f.pos {
+		count := min(8, f.pos-earlier.pos)
+		raw = append(raw, byte(earlier.take(count)))
+	}
+	return raw
+}
+
 // parseHuffmanBlock parses the tokens of the open block, until the block ends or the segment is full. In the
 // second case, the next segment continues with the rest of the block, as an item without a header.
-func (f *inflater) parseHuffmanBlock(s *segment) (err error) {
-	it := f.openBlock
+func (f *inflater) parseHuffmanBlock(s *segment) error {
 	from := len(s.text)
 	firstToken := len(s.tokens)
-	floor := int(max(0, int64(from)-f.memberSize))
+	blockEnded, err := f.decodePortions(s)
 
-	// Decode in portions, so that the buffers grow only as far as needed.
-	for !it.hasEnd && err == nil && !f.isPastEnd() {
-		textRoom := min(s.start+f.limits.maxPlain-len(s.text), 16<<10)
+	// The item is added even after an error, since a truncated segment keeps the tokens before the cut.
+	it := f.openBlock
+	it.hasEnd = blockEnded
+	it.size = len(s.text) - from
+	it.tokenCount = len(s.tokens) - firstToken
+	f.addItem(s, it)
+
+	f.openBlock.hasHeader = false
+	if blockEnded {
+		f.endBlock(it.final)
+	}
+	return err
+}
+
+// decodePortions decodes tokens until the block or the input ends, or the segment is full. It works in portions,
+// so that the buffers grow only as far as needed.
+func (f *inflater) decodePortions(s *segment) (blockEnded bool, err error) {
+	floor := int(max(0, int64(len(s.text))-f.memberSize))
+	for !f.isPastEnd() {
+		textRoom := min(f.limits.maxPlain-len(s.plain()), 16<<10)
 		tokenRoom := min(f.limits.maxTokens-len(s.tokens), 4<<10)
 		if textRoom < maxMatch || tokenRoom == 0 {
 			break
@@ -323,17 +374,12 @@ func (f *inflater) parseHuffmanBlock(s *segment) (err error) {
 		f.fill()
 		s.text = reserve(s.text, textRoom+slack, maxText)
 		s.tokens = reserve(s.tokens, tokenRoom, maxTokens)
-		it.hasEnd, err = f.decodeTokens(s, floor, len(s.text)+textRoom-maxMatch, tokenRoom)
+		blockEnded, err := f.decodeTokens(s, floor, len(s.text)+textRoom-maxMatch, tokenRoom)
+		if blockEnded || err != nil {
+			return blockEnded, err
+		}
 	}
-
-	it.size = len(s.text) - from
-	it.tokenCount = len(s.tokens) - firstToken
-	f.openBlock.hasHeader = false
-	f.addItem(s, it)
-	if it.hasEnd {
-		f.endBlock(it.final)
-	}
-	return err
+	return false, nil
 }
 
 // decodeTokens decodes up to count tokens, and appends them and their text to the segment. It reports whether
@@ -359,19 +405,18 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (blockEnded 
 
 	valid := true
 	for ; n < len(tokens) && at <= stop && pos <= lastSafePos; n++ {
-		// Decode a symbol for a literal or a length. An entry of a decoder is symbol<<4 | the length of its
-		// code.
+		// Decode a symbol for a literal or a length.
 		word := load64(in, pos>>3) >> (pos & 7)
 		entry := f.lit.table[word%(1<<tableBits)]
-		if entry == 0 {
+		if entry == noCode {
 			entry = f.lit.lookupLong(word)
-			if entry == 0 {
+			if entry == noCode {
 				valid = false
 				break
 			}
 		}
-		pos += int(entry & 15)
-		symbol := entry >> 4
+		pos += entry.length()
+		symbol := entry.symbol()
 
 		if symbol < endOfBlock {
 			text[at] = byte(symbol)
@@ -379,16 +424,19 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (blockEnded 
 			at++
 			continue
 		}
-		if symbol == endOfBlock || symbol > lastLengthSymbol {
-			blockEnded = symbol == endOfBlock
-			valid = symbol == endOfBlock
+		if symbol == endOfBlock {
+			blockEnded = true
+			break
+		}
+		if symbol > lastLengthSymbol {
+			valid = false
 			break
 		}
 
 		// The token is a match. Add the extra bits to its length.
-		word >>= entry & 15
-		lengthSpan := valueSpan[symbol]
-		value := int(lengthSpan.base) + int(word&(1<<(lengthSpan.extra&15)-1))
+		word >>= entry.length()
+		lengthRange := valueSpan[symbol]
+		value := lengthRange.pick(word)
 		length := value - firstLength + minMatch
 		if length == maxMatch && symbol == lastLengthSymbol-1 {
 			value = altLength258
@@ -396,31 +444,24 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (blockEnded 
 
 		// Decode the symbol and the extra bits of its distance. A symbol that deflate does not use gives the
 		// distance 0.
-		word >>= lengthSpan.extra & 15
-		entry = f.dist.table[word%(1<<tableBits)]
-		if entry == 0 {
-			entry = f.dist.lookupLong(word)
+		word >>= lengthRange.extraBits()
+		distEntry := f.dist.table[word%(1<<tableBits)]
+		if distEntry == noCode {
+			distEntry = f.dist.lookupLong(word)
 		}
-		distRange := distSpan[entry>>4%distSymbols]
-		dist := int(distRange.base) + int(word>>(entry&15)&(1<<(distRange.extra&15)-1))
-		pos += int(lengthSpan.extra + entry&15 + distRange.extra)
-		if entry == 0 || dist == 0 || at-dist < floor {
+		distRange := distSpan[distEntry.symbol()%distSymbols]
+		dist := distRange.pick(word >> distEntry.length())
+		pos += lengthRange.extraBits() + distEntry.length() + distRange.extraBits()
+		if distEntry == noCode || dist == 0 || at-dist < floor {
 			valid = false
 			break
 		}
 		tokens[n] = token(dist<<16 | value)
 
-		// Copy the text of the match. Whole words may write up to 7 bytes too many, for which the text has
-		// spare capacity. For a short distance, source and destination overlap, and each round copies all that
-		// has been written so far.
 		if dist >= 8 {
-			for i := at; i < at+length; i += 8 {
-				binary.LittleEndian.PutUint64(text[i:i+8:i+8], load64(text, i-dist))
-			}
+			copyFarMatch(text, at, length, dist)
 		} else {
-			for i := at; i < at+length; {
-				i += copy(text[i:at+length], text[at-dist:i])
-			}
+			copyNearMatch(text, at, length, dist)
 		}
 		at += length
 	}
@@ -432,4 +473,20 @@ func (f *inflater) decodeTokens(s *segment, floor, stop, count int) (blockEnded 
 		return false, f.invalidBitsError("a block has an invalid code or distance")
 	}
 	return blockEnded, nil
+}
+
+// copyFarMatch writes the text of a match whose distance is at least 8. It copies whole words, and so may write up
+// to 7 bytes too many, for which the text has spare capacity.
+func copyFarMatch(text []byte, at, length, dist int) {
+	for i := at; i < at+length; i += 8 {
+		binary.LittleEndian.PutUint64(text[i:i+8:i+8], load64(text, i-dist))
+	}
+}
+
+// copyNearMatch writes the text of a match that may overlap its source. Each round copies all that has been
+// written so far.
+func copyNearMatch(text []byte, at, length, dist int) {
+	for i := at; i < at+length; {
+		i += copy(text[i:at+length], text[at-dist:i])
+	}
 }

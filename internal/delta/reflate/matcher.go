@@ -126,24 +126,44 @@ func (m *matcher) extendChains(at int) {
 	m.indexedEnd = at + chainBatch
 
 	if m.minLength == zlibMinLength {
-		// This is zlib's hash of 3 bytes: (b0<<10 ^ b1<<5 ^ b2) & 0x7fff.
 		for i := from; i < to; i++ {
-			v := load32(text, i)
-			m.insert(i, (v<<10^v>>3&0x1fe0^v>>16&255)&0x7fff)
+			m.insert(i, zlibHash(load32(text, i)))
 		}
 	} else {
-		// This is Go's hash of 4 bytes.
 		for i := from; i < to; i++ {
-			m.insert(i, bits.ReverseBytes32(load32(text, i))*0x1e35a7bd>>15)
+			m.insert(i, goHash(load32(text, i)))
 		}
 	}
 
 	// Only find needs the ranks.
 	if m.maxTries > 0 {
-		for i, end := uint16(from), uint16(max(from, to)); i != end; i++ {
-			m.rank[i] = m.rank[i-m.link[i]] + 1
+		for i := from; i < to; i++ {
+			previous := i - m.linkAt(i)
+			m.rank[uint16(i)] = m.rank[uint16(previous)] + 1
 		}
 	}
+}
+
+// zlibHash is zlib's hash of the first 3 bytes of a little-endian word.
+func zlibHash(word uint32) uint32 {
+	b0, b1, b2 := word&255, (word>>8)&255, (word>>16)&255
+	return (b0<<10 ^ b1<<5 ^ b2) & 0x7fff
+}
+
+// goHash is Go's hash of the 4 bytes of a little-endian word.
+func goHash(word uint32) uint32 { return (bits.ReverseBytes32(word) * 0x1e35a7bd) >> 15 }
+
+// linkAt returns the distance from a position to the previous one in its chain.
+func (m *matcher) linkAt(pos int) int { return int(m.link[uint16(pos)]) }
+
+// linksBetween returns the number of links that lead from pos back to an earlier position of its chain.
+func (m *matcher) linksBetween(pos, earlier int) int {
+	return int(m.rank[uint16(pos)] - m.rank[uint16(earlier)])
+}
+
+// hasBytesAt reports whether the text at pos has those bytes of word that mask selects.
+func hasBytesAt(text []byte, pos int, word, mask uint32) bool {
+	return (load32(text, pos)^word)&mask == 0
 }
 
 // insert adds position i to the front of the chain for its hash.
@@ -170,19 +190,20 @@ func matchLength(text []byte, a, b, maxLen int) int {
 // several equally long ones, or noMatch if there is none.
 //
 // The result is the same as from a plain walk along the chain, but find takes a shortcut. A longer match must
-// agree in two places: in its first bytes, and in its tail, the minLength bytes that end at the offset
-// bestLength. Each place has its own chain. find walks both chains at once, and stops at the end of the shorter
-// one. The tail's chain may let find jump over candidates. The ranks then show how many tries the plain walk
-// would have spent on them.
+// agree in two places, and each place has its own chain:
+//   - its first minLength bytes, whose chain yields candidate;
+//   - its tail, the minLength bytes up to and including the byte that makes it longer. That chain yields
+//     tailCandidate, which is also given as the position at which the match would begin.
+//
+// find walks both chains at once, and stops at the end of the shorter one.
 func (m *matcher) find(at, bestLength, maxLen, tries int) (found token) {
 	text := m.text
 	mask := m.hashMask
 	lowest := max(at-m.maxDistance, m.floor)
 
-	// Both candidates are positions at which a match would begin, so the tail is tailOffset bytes after them.
-	candidate := at - int(m.link[uint16(at)])
+	candidate := at - m.linkAt(at)
 	tailOffset := bestLength + 1 - m.minLength
-	tailCandidate := at - int(m.link[uint16(at+tailOffset)])
+	tailCandidate := at - m.linkAt(at+tailOffset)
 	if min(candidate, tailCandidate) < lowest || bestLength >= maxLen {
 		return noMatch
 	}
@@ -191,40 +212,43 @@ func (m *matcher) find(at, bestLength, maxLen, tries int) (found token) {
 	tailWord := load32(text, at+tailOffset)
 	for triesLeft := tries; min(candidate, tailCandidate) >= lowest && triesLeft > 0; triesLeft-- {
 		m.steps++
-		if (load32(text, candidate+tailOffset)^tailWord)&mask != 0 {
-			// The candidate has the wrong tail. Jump to tailCandidate if that has the right first bytes and is
-			// further back. Otherwise advance in both chains.
-			if (load32(text, tailCandidate)^firstWord)&mask != 0 || tailCandidate >= candidate {
-				candidate -= int(m.link[uint16(candidate)])
-				tailCandidate -= int(m.link[uint16(tailCandidate+tailOffset)])
+		if !hasBytesAt(text, candidate+tailOffset, tailWord, mask) {
+			// The candidate can't be longer. If tailCandidate is further back in the same chain, all candidates
+			// between the two have the wrong tail too, so jump over them.
+			canJump := hasBytesAt(text, tailCandidate, firstWord, mask) && tailCandidate < candidate
+			if !canJump {
+				candidate -= m.linkAt(candidate)
+				tailCandidate -= m.linkAt(tailCandidate + tailOffset)
 				continue
 			}
 			candidate = tailCandidate
 		}
 
-		// Count the tries that the plain walk would have left at this candidate.
-		triesLeft = tries + 1 - int(m.rank[uint16(at)]-m.rank[uint16(candidate)])
+		// The plain walk would have spent one try on each candidate before this one, even those jumped over.
+		triesLeft = tries - (m.linksBetween(at, candidate) - 1)
 		if triesLeft <= 0 {
 			break
 		}
 
-		if n := matchLength(text, candidate, at, maxLen); n > bestLength {
-			if n > m.minLength || at-candidate <= maxShortDistance {
-				found = matchToken(n, at-candidate)
+		length := matchLength(text, candidate, at, maxLen)
+		if length > bestLength {
+			if dist := at - candidate; length > m.minLength || dist <= maxShortDistance {
+				found = matchToken(length, dist)
 			}
-			if n >= min(m.niceLength, maxLen) {
+			if length >= min(m.niceLength, maxLen) {
 				break
 			}
 
 			// From now on a match must be longer than this one, so it has another tail.
-			bestLength = n
-			tailOffset = n + 1 - m.minLength
-			tailCandidate = at - int(m.link[uint16(at+tailOffset)])
+			bestLength = length
+			tailOffset = bestLength + 1 - m.minLength
+			tailCandidate = at - m.linkAt(at+tailOffset)
 			tailWord = load32(text, at+tailOffset)
 		} else if tailCandidate >= candidate {
-			tailCandidate -= int(m.link[uint16(tailCandidate+tailOffset)])
+			// The tail's chain has fallen behind, so it advances too.
+			tailCandidate -= m.linkAt(tailCandidate + tailOffset)
 		}
-		candidate -= int(m.link[uint16(candidate)])
+		candidate -= m.linkAt(candidate)
 	}
 	return found
 }
@@ -240,10 +264,10 @@ func (m *matcher) countUnmatched(at, limit int) int {
 	reach := m.maxDistance
 
 	for i := at; i < at+limit; i++ {
-		distance := int(m.link[uint16(i)])
+		distance := m.linkAt(i)
 		candidate := max(i-distance, 0)
-		hasSecond := distance+int(m.link[uint16(candidate)]) <= reach
-		if hasSecond || (load32(text, candidate)^load32(text, i))&mask == 0 {
+		hasSecond := distance+m.linkAt(candidate) <= reach
+		if hasSecond || hasBytesAt(text, candidate, load32(text, i), mask) {
 			return i - at
 		}
 	}
@@ -265,7 +289,7 @@ func (m *matcher) predict(at, end int) token {
 	current := m.deferred
 	m.deferred = noMatch
 	if current == noMatch {
-		if int(m.link[uint16(at)]) > m.maxDistance { // even the nearest candidate is too far back
+		if m.linkAt(at) > m.maxDistance { // even the nearest candidate is too far back
 			return token(m.text[at])
 		}
 		current = m.find(at, m.minLength-1, min(maxMatch, end-at), m.maxTries)

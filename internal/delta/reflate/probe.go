@@ -68,19 +68,9 @@ func Probe(head []byte) (model string, share, speed float64, err error) {
 		return models[genericModel].name, unknownShare, unknownSpeed, nil
 	}
 
-	// Report the model that has encoded the most tokens.
-	model = "no compression"
-	maxVotes := 0
-	for _, m := range models {
-		if p.votes[m.name] > maxVotes {
-			model = m.name
-			maxVotes = p.votes[m.name]
-		}
-	}
-
 	share = float64(p.recipeBytes) / p.blobBytes
 	speed = float64(p.plainBytes) * 1e9 / float64(p.cost)
-	return model, share, speed, nil
+	return p.leadingModel(), share, speed, nil
 }
 
 // A probe has the totals of all samples.
@@ -94,54 +84,85 @@ type probe struct {
 	cost int64 // the nominal cost of the last pass over each sample, in nanoseconds
 }
 
-// sample parses head into segments, encodes some of them, and adds the results to the totals.
+// leadingModel returns the name of the model that has encoded the most tokens.
+func (p *probe) leadingModel() string {
+	name := "no compression"
+	maxVotes := 0
+	for _, m := range models {
+		if p.votes[m.name] > maxVotes {
+			name = m.name
+			maxVotes = p.votes[m.name]
+		}
+	}
+	return name
+}
+
+// sample parses head into segments, which are parts of the blob that can be encoded on their own. It encodes some
+// of them, and adds the results to the totals.
 func (p *probe) sample(head []byte) error {
 	in := newInflater(bytes.NewReader(head), probeLimits)
 	seg := new(segment)
 	sampler := new(codec)
-
-	// The codec makes one pass over a segment for each model that it tries, and calls checkStop regularly.
-	// checkStop adds up the work: currentWork for the current pass, and finishedWork for all earlier passes,
-	// even failed ones.
-	var finishedWork, currentWork int64
-	sampler.checkStop = func() error {
-		// Only a new pass moves the position back to the start of the segment.
-		isNewPass := sampler.at == seg.start && currentWork > 0
-		if isNewPass {
-			finishedWork += currentWork + passStartCost
-		}
-		currentWork = sampler.passCost(seg)
-		if finishedWork+currentWork > 2*probeWork && sampler.tokenCount >= minSampleTokens {
-			return errWorkLimit
-		}
-		return nil
-	}
+	var work workMeter
+	sampler.checkStop = func() error { return work.check(sampler, seg) }
 
 	textSize := 0
-	for i := 0; i < probeSegments && textSize < probeText && finishedWork+currentWork < probeWork; i++ {
+	for i := 0; i < probeSegments && textSize < probeText && work.total() < probeWork; i++ {
 		from := in.bitOffset()
-		parseErr := in.next(seg)
-		if parseErr == io.EOF {
-			break
+		err := in.next(seg)
+		if err == io.EOF {
+			return nil
 		}
-		if parseErr != nil && parseErr != errTruncated {
-			return parseErr
+		isTruncated := err == errTruncated // head ends within this segment
+		if err != nil && !isTruncated {
+			return err
 		}
 		textSize += len(seg.plain())
 
-		// Any segment will do while there is no sample yet, even a truncated one.
-		isRegularSample := i%sampleEvery == 0 && parseErr == nil
-		isWanted := isRegularSample || p.plainBytes == 0
-		if isWanted && len(seg.plain()) > 0 {
+		if p.wantsSample(i, seg, isTruncated) {
 			if err := sampler.encode(seg); err != nil && err != errWorkLimit {
 				return err
 			}
 			p.addSample(sampler, seg, in.bitOffset()-from)
 		}
-
-		if parseErr != nil { // errTruncated: head ends within this segment
-			break
+		if isTruncated {
+			return nil
 		}
+	}
+	return nil
+}
+
+// wantsSample reports whether the segment with the given index should be encoded as a sample.
+func (p *probe) wantsSample(index int, seg *segment, isTruncated bool) bool {
+	if len(seg.plain()) == 0 {
+		return false
+	}
+	if p.plainBytes == 0 {
+		return true // any segment will do while there is no sample yet
+	}
+	return index%sampleEvery == 0 && !isTruncated
+}
+
+// workMeter adds up the nominal work of a codec, which makes one pass over a segment for each model that it tries.
+type workMeter struct {
+	earlierPasses int64 // including those whose model did not fit
+	currentPass   int64
+}
+
+func (w *workMeter) total() int64 { return w.earlierPasses + w.currentPass }
+
+// check records the progress of c, which calls it regularly while it encodes seg. It returns errWorkLimit if the
+// sample should end.
+func (w *workMeter) check(c *codec, seg *segment) error {
+	// Only a new pass moves the position back to the start of the segment.
+	isNewPass := c.at == seg.start && w.currentPass > 0
+	if isNewPass {
+		w.earlierPasses += w.currentPass + passStartCost
+	}
+	w.currentPass = c.passCost(seg)
+
+	if w.total() > 2*probeWork && c.tokenCount >= minSampleTokens {
+		return errWorkLimit
 	}
 	return nil
 }

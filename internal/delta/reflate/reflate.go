@@ -74,17 +74,10 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 		return s, in.next(s)
 	}
 
-	// The body of a segment is its encoded part of the recipe. frame collects the bytes that precede a body.
-	// Before the first segment, that includes the recipe's kind.
-	frame := []byte{in.recipeKind}
+	out := recipeWriter{plain: plain, recipe: recipe, prefix: []byte{in.recipeKind}}
 	emit := func(s *segment) error {
 		defer free.put(s)
-		frame = binary.AppendUvarint(frame, uint64(len(s.body)))
-		frame = binary.AppendUvarint(frame, uint64(len(s.plain())))
-		frame = binary.LittleEndian.AppendUint32(frame, s.crc)
-		err := errors.Join(write(plain, s.plain()), write(recipe, frame, s.body))
-		frame = frame[:0]
-		return err
+		return out.writeSegment(s)
 	}
 
 	if err := cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).encode), emit); err != nil {
@@ -94,24 +87,32 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 	return write(recipe, []byte{0})
 }
 
+// A recipeWriter writes the plain text of each segment, and its body, which is its encoded part of the recipe.
+type recipeWriter struct {
+	plain, recipe io.Writer
+	// prefix collects the bytes that precede the next body. Before the first one, that includes the recipe's kind.
+	prefix []byte
+}
+
+func (w *recipeWriter) writeSegment(s *segment) error {
+	w.prefix = binary.AppendUvarint(w.prefix, uint64(len(s.body)))
+	w.prefix = binary.AppendUvarint(w.prefix, uint64(len(s.plain())))
+	w.prefix = binary.LittleEndian.AppendUint32(w.prefix, s.crc)
+
+	plainErr := write(w.plain, s.plain())
+	recipeErr := write(w.recipe, w.prefix, s.body)
+	w.prefix = w.prefix[:0]
+	return errors.Join(plainErr, recipeErr)
+}
+
 // Join writes the blob from which the plain text and the recipe were made, bit for bit. It reads both to their
 // ends, and fails if either is too long or too short. A wrong recipe may yield another blob without an error,
 // so the caller must check the blob's digest.
 func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers int) error {
-	in := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
-	in.guide, _ = plain.(*guide) // JoinGuided passes its guide as the plain text
-
-	kind, err := in.recipe.ReadByte()
+	in, err := newRecipeReader(plain, recipe)
 	if err != nil {
-		return readError("recipe", err)
+		return err
 	}
-	isKnown := kind >= gzipRecipe && kind <= guidedRecipe
-	needsGuide := kind == guidedRecipe
-	hasGuide := in.guide != nil
-	if !isKnown || needsGuide != hasGuide {
-		return fmt.Errorf("the recipe has the unknown kind %d", kind)
-	}
-	in.recipeKind = kind
 
 	free := newFreeList()
 	next := func() (*segment, error) {
@@ -119,36 +120,46 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 		return s, in.next(s)
 	}
 
-	// A segment may end in the middle of a byte, and partialByte keeps the bits of that byte. The next segment
-	// leaves bitPhase bits free in its first byte, and emit fills them from partialByte.
-	var partialByte bitWriter
-	hasSegments := false
+	out := blobWriter{blob: blob}
 	emit := func(s *segment) error {
 		defer free.put(s)
-		if s.bitPhase != int(partialByte.accBits) {
-			return errRecipe
-		}
-
-		if len(s.out.buf) > 0 {
-			s.out.buf[0] |= byte(partialByte.acc)
-			partialByte.acc = 0
-		}
-		partialByte.acc = partialByte.acc | s.out.acc
-		partialByte.accBits = s.out.accBits
-
-		hasSegments = true
-		return write(blob, s.out.buf)
+		return out.writeSegment(s)
 	}
 
-	err = cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).decode), emit)
-	if err != nil {
+	if err := cores.Map(ctx, min(workers, maxWorkers), next, workerFactory(ctx, (*codec).decode), emit); err != nil {
 		return err
 	}
 	// A blob ends with a whole byte, and has at least one segment.
-	if partialByte.accBits != 0 || !hasSegments {
+	if out.pendingCount != 0 || !out.hasSegments {
 		return errRecipe
 	}
 	return nil
+}
+
+// A blobWriter joins the bits of the decoded segments. A segment may end in the middle of a byte. The next one then
+// leaves the first bitPhase bits of its output zero, and the writer fills them in.
+type blobWriter struct {
+	blob         io.Writer
+	pendingBits  uint64 // the bits after the last complete byte
+	pendingCount uint   // the number of those bits
+	hasSegments  bool
+}
+
+func (w *blobWriter) writeSegment(s *segment) error {
+	if s.bitPhase != int(w.pendingCount) {
+		return errRecipe
+	}
+
+	completeBytes := s.out.buf
+	if len(completeBytes) > 0 {
+		completeBytes[0] |= byte(w.pendingBits)
+		w.pendingBits = 0
+	}
+	w.pendingBits |= s.out.acc
+	w.pendingCount = s.out.accBits
+
+	w.hasSegments = true
+	return write(w.blob, completeBytes)
 }
 
 // workerFactory returns the function with which cores.Map creates its workers. Each worker has its own codec,
@@ -180,6 +191,28 @@ type recipeReader struct {
 	plain      io.Reader
 	guide      *guide // the same reader as plain for guidedRecipe, and otherwise nil
 	history    []byte // the end of the text before the next segment
+}
+
+// newRecipeReader reads the kind of a recipe, and checks that the plain text is of the right type for it.
+func newRecipeReader(plain, recipe io.Reader) (*recipeReader, error) {
+	r := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
+	kind, err := r.recipe.ReadByte()
+	if err != nil {
+		return nil, readError("recipe", err)
+	}
+
+	// JoinGuided passes a guide as the plain text. That is a reader of another gzip blob of the same text, whose
+	// matches a guidedRecipe needs. No other kind may have one.
+	g, hasGuide := plain.(*guide)
+	isKnown := kind >= gzipRecipe && kind <= guidedRecipe
+	needsGuide := kind == guidedRecipe
+	if !isKnown || needsGuide != hasGuide {
+		return nil, fmt.Errorf("the recipe has the unknown kind %d", kind)
+	}
+
+	r.recipeKind = kind
+	r.guide = g
+	return r, nil
 }
 
 // next fills s with the body and the plain text of the next segment, and verifies the checksum of the text. It

@@ -33,7 +33,8 @@ const (
 	freeMisses = 16
 )
 
-// lengthClass maps the length of a candidate's match, up to 32, to one of 8 classes that share their odds.
+// lengthClass maps the length of a candidate's match, up to 32, to one of 8 classes that share their odds. The
+// classes are: up to 4, 5, 6, 7, 8 to 11, 12 to 15, 16 to 31, and 32.
 var lengthClass = [33]uint8{5: 1, 2, 3, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6, 7}
 
 // tokenOdds has the probabilities for coding tokens. Each array index is a fact that both the encoder and the
@@ -72,7 +73,7 @@ type tokenOdds struct {
 // the model makes no predictions, does spellToken code the token itself.
 func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 	m := &c.matcher
-	previousWasWrong := 0 // 1 if the previous prediction was wrong
+	wasWrong := false // about the latest prediction
 	m.deferred = noMatch
 	m.fast.begin(c.at)
 
@@ -91,15 +92,9 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 			m.extendChains(at)
 		}
 
-		// Take the shortcut for long runs of literals. Only the models that search hash chains have a maxTries
-		// above 0.
-		inRun := at-lastMatchEnd >= minLiteralRun && previousWasWrong == 0 && m.deferred == noMatch
-		if inRun && m.maxTries > 0 {
-			// Leave room for one more token before the end of the block, the next check, and the next call of
-			// extendChains.
-			limit := min(end-at, checkEvery-i%checkEvery, m.indexedEnd-maxMatch-1-at) - 1
+		if !wasWrong && m.expectsLiteralRun(at-lastMatchEnd) {
 			var n int
-			tokens, n = c.codeLiteralRun(tokens, i, at, limit)
+			tokens, n = c.codeLiteralRun(tokens, i, at, m.maxLiteralRun(i, at, end))
 			i += n
 			at += n
 		}
@@ -113,19 +108,9 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 			t = c.spellToken(t, at, end)
 			c.markToken(t, at)
 		} else {
-			predicted := m.predict(at, end)
-			isRight := c.codeFlag(&c.odds.predictionRight[previousWasWrong], t == predicted)
-			if isRight {
-				t = predicted
-				previousWasWrong = 0
-			} else {
-				t = c.spellToken(t, at, end)
-				previousWasWrong = 1
-				m.deferred = noMatch
-				c.mispredicted++
-				if c.tolerance > 0 && c.mispredicted > freeMisses+c.tokenCount/c.tolerance {
-					return nil, errMisfit
-				}
+			t, wasWrong = c.codePredicted(t, at, end, wasWrong)
+			if wasWrong && c.exceedsTolerance() {
+				return nil, errMisfit
 			}
 		}
 
@@ -142,6 +127,40 @@ func (c *codec) codeTokens(tokens []token, end int) ([]token, error) {
 
 	c.at = end
 	return tokens, c.err
+}
+
+// codePredicted codes whether the model predicts the token t at the position at, and spells it out if not.
+func (c *codec) codePredicted(t token, at, end int, previousWasWrong bool) (_ token, isWrong bool) {
+	predicted := c.predict(at, end)
+	if c.codeFlag(&c.odds.predictionRight[bit(previousWasWrong)], t == predicted) {
+		return predicted, false
+	}
+
+	t = c.spellToken(t, at, end)
+	c.deferred = noMatch // the match that the model has planned for the next position assumed its own prediction
+	c.mispredicted++
+	return t, true
+}
+
+// exceedsTolerance reports whether so many predictions were wrong that the model should be given up.
+func (c *codec) exceedsTolerance() bool {
+	return c.tolerance > 0 && c.mispredicted > freeMisses+c.tokenCount/c.tolerance
+}
+
+// expectsLiteralRun reports whether codeLiteralRun is worth a try, after the given number of literals in a row. It
+// needs a model that searches hash chains, and that has not already found a match for the next position.
+func (m *matcher) expectsLiteralRun(literals int) bool {
+	searchesChains := m.maxTries > 0
+	return literals >= minLiteralRun && m.deferred == noMatch && searchesChains
+}
+
+// maxLiteralRun returns the limit for a run that begins with token i, at the position at. The same round of
+// codeTokens codes one more token after the run, so the limit leaves room for it.
+func (m *matcher) maxLiteralRun(i, at, end int) int {
+	untilBlockEnd := end - at
+	untilCheck := checkEvery - i%checkEvery
+	untilExtendChains := m.indexedEnd - maxMatch - 1 - at
+	return min(untilBlockEnd, untilCheck, untilExtendChains) - 1
 }
 
 // codeLiteralRun codes up to limit literals that a model with hash chains predicts correctly. The run begins
@@ -180,47 +199,72 @@ func (c *codec) codeLiteralRun(tokens []token, i, at, limit int) (_ []token, n i
 // Like all methods that code, it ignores t when decoding, and returns the token. If the decoded values are
 // invalid, it sets c.err, and returns a literal so that the caller can continue until its next check.
 func (c *codec) spellToken(t token, at, end int) token {
-	m := &c.matcher
 	o := &c.odds.tokenOdds
-	text := m.text
 	maxLen := min(maxMatch, end-at)
-	lowest := max(at-window, m.floor)
-	afterLiteral := bit(c.marks[uint16(at-1)] == markLiteral)
+	lowest := max(at-window, c.floor) // the first position to which a match may refer
+
+	offers := c.offerCandidates(t, at, lowest, maxLen)
+	if offers.isAccepted {
+		return c.codeLength(t, at, offers.dist, maxLen, &o.longest[0])
+	}
+
+	literalOdds := &o.literal[bit(c.followsLiteral(at))][bit(offers.anyRefused)+2*bit(offers.hasMore)]
+	if c.codeFlag(literalOdds, t.dist() == 0) {
+		return token(c.text[at])
+	}
+
+	dist := c.codeNumber(&o.dist, t.dist())
+	if dist == 0 || dist > at-lowest {
+		c.err = errRecipe
+		return token(c.text[at])
+	}
+	return c.codeLength(t, at, dist, maxLen, &o.longest[1])
+}
+
+func (c *codec) followsLiteral(at int) bool { return c.marks[uint16(at-1)] == markLiteral }
+
+// offerResult is the outcome of offerCandidates.
+type offerResult struct {
+	isAccepted bool // the token is a match with one of the candidates
+	dist       int  // the distance of that candidate
+
+	// These are set only if no candidate was accepted.
+	anyRefused bool // at least one was offered
+	hasMore    bool // the chain goes on after maxCandidates
+}
+
+// offerCandidates walks the hash chain of the position at, back to lowest. For each candidate with a match that is
+// long enough, it codes whether t has that distance. It stops at the first one that t has.
+func (c *codec) offerCandidates(t token, at, lowest, maxLen int) offerResult {
+	if maxLen < c.minLength {
+		return offerResult{}
+	}
+	text := c.text
+	afterLiteral := bit(c.followsLiteral(at))
 
 	// These describe the candidates that were refused so far: see tokenOdds.candidate.
 	refused := 0
 	refusedPreferredMark := 0
 	longestRefused := 0
-	candidate := at - int(m.link[uint16(at)])
-	for triesLeft := maxCandidates; candidate >= lowest && triesLeft > 0 && maxLen >= m.minLength; triesLeft-- {
-		if n := matchLength(text, candidate, at, min(maxLen, 32)); n >= m.minLength {
+	candidate := at - c.linkAt(at)
+	for triesLeft := maxCandidates; candidate >= lowest && triesLeft > 0; triesLeft-- {
+		if n := matchLength(text, candidate, at, min(maxLen, 32)); n >= c.minLength {
 			c.offers++
 			mark := c.marks[uint16(candidate)]
 			extendsBack := bit(candidate > 0 && text[candidate-1] == text[at-1])
 			lengthRank := bit(n >= longestRefused) + bit(n > longestRefused)
-			odds := &o.candidate[afterLiteral][extendsBack][min(refused, 2)][refusedPreferredMark][lengthRank]
-			if c.codeFlag(&odds[mark][lengthClass[n]], t.dist() == at-candidate) {
-				return c.codeLength(t, at, at-candidate, maxLen, &o.longest[0])
+			odds := &c.odds.candidate[afterLiteral][extendsBack][min(refused, 2)][refusedPreferredMark][lengthRank]
+			if dist := at - candidate; c.codeFlag(&odds[mark][lengthClass[n]], t.dist() == dist) {
+				return offerResult{isAccepted: true, dist: dist}
 			}
 
 			refused++
 			longestRefused = max(longestRefused, n)
 			refusedPreferredMark |= bit(mark == markLiteral || mark == markStart || mark == markLast)
 		}
-		candidate -= int(m.link[uint16(candidate)])
+		candidate -= c.linkAt(candidate)
 	}
-
-	hasMoreCandidates := bit(candidate >= lowest && maxLen >= m.minLength)
-	if c.codeFlag(&o.literal[afterLiteral][min(refused, 1)+2*hasMoreCandidates], t.dist() == 0) {
-		return token(text[at])
-	}
-
-	dist := c.codeNumber(&o.dist, t.dist())
-	if dist == 0 || dist > at-lowest {
-		c.err = errRecipe
-		return token(text[at])
-	}
-	return c.codeLength(t, at, dist, maxLen, &o.longest[1])
+	return offerResult{anyRefused: refused > 0, hasMore: candidate >= lowest}
 }
 
 // codeLength codes the length of a match with a known distance, and returns the token. A match is usually as

@@ -143,6 +143,7 @@ func periodCovers(p *catalogv1.RatePeriod, day time.Weekday, minute uint32) bool
 func (s Schedule) Next(t time.Time) time.Time {
 	rate := s.At(t)
 	if s.IsOverridden(t) {
+		// The rate can't change before the override ends, so the search begins there.
 		t = s.Override.GetUntil().AsTime()
 		if s.At(t) != rate {
 			return t
@@ -174,8 +175,9 @@ func (s Schedule) nextBoundary(t time.Time) time.Time {
 	}
 
 	boundary := t.Truncate(time.Minute).Add(time.Duration(nextMinute-minute) * time.Minute)
-	if _, change := t.ZoneBounds(); change.After(t) && change.Before(boundary) {
-		return change
+	// zoneEnd is when the zone's current offset ends, or the zero time if it never does.
+	if _, zoneEnd := t.ZoneBounds(); zoneEnd.After(t) && zoneEnd.Before(boundary) {
+		return zoneEnd
 	}
 	return boundary
 }
@@ -251,19 +253,20 @@ func (s Series) FinishTime(t time.Time, bytes, capacity int64) (_ time.Time, kno
 	// Each round covers one span of time with a constant rate.
 	for bits > 0 {
 		rate := Lower(s.At(t), capacity)
-		next := s.Next(t)
 		if rate == Unlimited || !t.Before(end) {
 			return time.Time{}, false
 		}
+		next := s.Next(t)
 		if next.IsZero() {
 			next = end
 		}
+		spanSeconds := next.Sub(t).Seconds()
 
 		// If the rate is 0, seconds is infinite, so the transfer continues in the next span.
-		if seconds := bits / float64(rate); seconds <= next.Sub(t).Seconds() {
+		if seconds := bits / float64(rate); seconds <= spanSeconds {
 			return t.Add(time.Duration(seconds * float64(time.Second))), true
 		}
-		bits -= float64(rate) * next.Sub(t).Seconds()
+		bits -= float64(rate) * spanSeconds
 		t = next
 	}
 	return t, true
