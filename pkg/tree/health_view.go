@@ -41,7 +41,7 @@ type HealthView struct {
 }
 
 // Children returns the digests of the manifests that an image index refers to, as far as this member has these
-// manifests.
+// manifests. The signatures of an index may be attached to them. The member caches the result by digest.
 func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 	if v.node == nil || v.node.cfg.Manifests == nil {
 		return nil
@@ -52,6 +52,7 @@ func (v HealthView) Children(index *catalogv1.Descriptor) []string {
 		return children
 	}
 
+	// The closure has the index itself and all manifests below it.
 	for _, m := range v.node.cfg.Manifests.Closure(&catalogv1.Record{Target: index}) {
 		if m.GetDigest() != index.GetDigest() {
 			children = append(children, m.GetDigest())
@@ -154,56 +155,75 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	wanted := view.withSignatures(n.Catalog(), refs)
 	view.Groups, view.Sites, view.pending = table.Read(wanted)
 	// The catalog is read after the reports, so that it has the records that they are about.
-	snap := n.Catalog()
-	view.records = snap
-
-	// Add the groups and sites that are in the catalog, but have not reported.
-	reportedGroups := map[string]bool{}
-	reportedSites := map[string]bool{}
-	for _, g := range view.Groups {
-		reportedGroups[g.Group] = true
-	}
-	for _, s := range view.Sites {
-		reportedSites[s.Site] = true
-	}
+	view.records = n.Catalog()
 
 	reason := n.unreportedReason(leader)
-	addUnreported := func(g *catalogv1.Group) {
-		if !reportedGroups[g.Path] {
-			h := health.FromCatalogGroup(g)
-			h.State = health.Unknown
-			h.Reason = reason
-			// Lost means that there is no contact with the group.
-			h.Lost = g.Path != n.cfg.Group
-			view.Groups = append(view.Groups, h)
-		}
-		for _, m := range g.Sites {
-			if !reportedSites[m.Site] {
-				view.Sites = append(view.Sites, &treev1.SiteHealth{
-					Site:         m.Site,
-					Group:        g.Path,
-					State:        health.Unknown,
-					Reason:       reason,
-					RegistryType: m.RegistryType,
-				})
-			}
-		}
-	}
+	groups := n.ownGroupAndGroupsBelow(view.records)
+	view.Groups = withUnreportedGroups(view.Groups, groups, n.cfg.Group, reason)
+	view.Sites = withUnreportedSites(view.Sites, groups, reason)
+	view.sort()
+	return view
+}
 
-	addUnreported(&catalogv1.Group{
+// ownGroupAndGroupsBelow returns this group and the groups below it, in the form in which the catalog stores
+// the latter.
+func (n *Node) ownGroupAndGroupsBelow(snap *catalog.Snapshot) []*catalogv1.Group {
+	own := &catalogv1.Group{
 		Path:     n.cfg.Group,
 		Labels:   snap.Settings().GetLabels(),
 		Sites:    n.groupSites(snap),
 		Keep:     snap.Keep(),
 		KeepRule: snap.KeepRule(),
 		Own:      ownValues(snap),
-	})
-	for g := range snap.Groups() {
-		addUnreported(g)
+	}
+	return slices.AppendSeq([]*catalogv1.Group{own}, snap.Groups())
+}
+
+// withUnreportedGroups appends a report with the state "unknown" for each of the groups that has no report.
+func withUnreportedGroups(
+	reports []*treev1.GroupHealth, groups []*catalogv1.Group, ownGroup, reason string,
+) []*treev1.GroupHealth {
+	hasReport := map[string]bool{}
+	for _, report := range reports {
+		hasReport[report.Group] = true
 	}
 
-	view.sort()
-	return view
+	for _, g := range groups {
+		if hasReport[g.Path] {
+			continue
+		}
+		report := health.FromCatalogGroup(g)
+		report.State = health.Unknown
+		report.Reason = reason
+		// Lost means that there is no contact with the group, which can't be said of this member's own group.
+		report.Lost = g.Path != ownGroup
+		reports = append(reports, report)
+	}
+	return reports
+}
+
+// withUnreportedSites appends a report with the state "unknown" for each site of the groups that has no report.
+func withUnreportedSites(reports []*treev1.SiteHealth, groups []*catalogv1.Group, reason string) []*treev1.SiteHealth {
+	hasReport := map[string]bool{}
+	for _, report := range reports {
+		hasReport[report.Site] = true
+	}
+
+	for _, g := range groups {
+		for _, site := range g.Sites {
+			if hasReport[site.Site] {
+				continue
+			}
+			reports = append(reports, &treev1.SiteHealth{
+				Site:         site.Site,
+				Group:        g.Path,
+				State:        health.Unknown,
+				Reason:       reason,
+				RegistryType: site.RegistryType,
+			})
+		}
+	}
+	return reports
 }
 
 // unreportedReason explains why this member has no report from a group or a site. leader is nil if this member
@@ -219,7 +239,7 @@ func (n *Node) unreportedReason(leader *leadership) string {
 // withSignatures returns refs, together with the refs of their images' signatures that are stored under
 // cosign's tags.
 func (v HealthView) withSignatures(snap *catalog.Snapshot, refs []catalog.Ref) []catalog.Ref {
-	all := slices.Clip(refs)
+	all := slices.Clip(refs) // so that append does not write to the caller's array
 	for _, ref := range refs {
 		rec, _ := snap.Get(ref)
 		for _, image := range catalog.Content(rec) {
