@@ -26,7 +26,8 @@ import (
 // so that it is sent again.
 //
 // Diff calls balance, which decides what to withhold. Between those calls, countPending and countRemoved keep the
-// counts up to date.
+// counts up to date. All these functions run with the table's lock held. In the entry of a pending ref, the field
+// name is the name of the ref's site.
 
 const (
 	// maxReported is the maximum number of pending refs in the reports to the parent. It is below
@@ -60,19 +61,23 @@ func newWithholdingState() withholdingState {
 	return withholdingState{limit: maxReported, target: targetReported, withheld: map[string]*withheldRefs{}}
 }
 
-// isWorthRelisting reports whether enough withheld refs would fit again to make a call of Table.balance worthwhile.
-// That is so if all of them fit, or if the listed refs have shrunk by a quarter since the last call.
-func (s *withholdingState) isWorthRelisting() bool {
-	all := s.listed
-	for _, withheld := range s.withheld {
-		all += withheld.count
+// needsBalance reports whether too many refs are listed, or enough of the withheld refs would fit again.
+func (s *withholdingState) needsBalance() bool {
+	if s.listed > s.limit {
+		return true
 	}
 
-	hasWithheld := all > s.listed
-	allFit := all <= s.target
-	hasShrunk := s.listed < s.listedAfterBalance-s.listedAfterBalance/4
-	worthBalancing := allFit || hasShrunk
-	return hasWithheld && worthBalancing
+	withheld := 0
+	for _, refs := range s.withheld {
+		withheld += refs.count
+	}
+	if withheld == 0 {
+		return false
+	}
+
+	allFit := s.listed+withheld <= s.target
+	hasShrunkByQuarter := s.listed < s.listedAfterBalance-s.listedAfterBalance/4
+	return allFit || hasShrunkByQuarter
 }
 
 // countPending updates the counts for a pending ref that is new or has changed. It reports whether readers get
@@ -127,17 +132,78 @@ func (t *Table) countNoLongerWithheld(site string) {
 // balance withholds pending refs if too many are listed, and lists withheld ones again if there is space. The
 // calling reader has read up to the sequence number readSeq.
 //
-// To a reader, a withheld ref looks like a removal. balance orders the entries so that the reader gets those
-// removals before any unread refs. So the reader never holds many more refs than the limit.
+// The reader then gets the entries in this order:
+//
+//  1. The newly withheld refs, which look like removals to it.
+//  2. The listed refs that it does not have yet. They come after the removals, so that the reader never holds
+//     many more refs than the limit.
+//  3. The entries of the affected sites. A reader that got a site's revision before one of its pending refs
+//     would take that ref as delivered.
 func (t *Table) balance(readSeq uint64) {
-	state := &t.withholding
-	if state.listed <= state.limit && !state.isWorthRelisting() {
+	if !t.withholding.needsBalance() {
 		return
 	}
+	unread := t.listedRefsAfter(readSeq)
 
-	// Collect the revisions of each site's pending refs, including the withheld ones.
-	revisionsBySite := map[string][]uint64{}
+	relisted, changedSites := t.cutLongestLists()
+
+	for _, e := range append(unread, relisted...) {
+		// An unread ref may just have been withheld.
+		if !e.withheld {
+			t.bump(e)
+			changedSites = append(changedSites, e.name)
+		}
+	}
+
+	slices.Sort(changedSites)
+	for _, site := range slices.Compact(changedSites) {
+		if e := t.sites[site]; e.hasMessage() {
+			t.bump(e)
+		}
+	}
+
+	t.withholding.listedAfterBalance = t.withholding.listed
+}
+
+// listedRefsAfter returns the listed refs whose sequence numbers are higher than seq.
+func (t *Table) listedRefsAfter(seq uint64) (refs []*entry) {
+	t.bySeq.Ascend(&entry{seq: seq + 1}, func(e *entry) bool {
+		if e.kind == pendingEntry && !e.removed && !e.withheld {
+			refs = append(refs, e)
+		}
+		return true
+	})
+	return refs
+}
+
+// cutLongestLists withholds the refs that exceed their site's fair share, and lists all others. It returns the
+// results of withhold for all sites: the refs that are listed again, and the sites whose gaps have changed.
+func (t *Table) cutLongestLists() (relisted []*entry, changedSites []string) {
+	revisionsBySite := t.pendingRevisionsBySite()
 	var lengths []int
+	for _, revisions := range revisionsBySite {
+		lengths = append(lengths, len(revisions))
+	}
+	share := fairShare(lengths, t.withholding.target)
+
+	for site, revisions := range revisionsBySite {
+		from := uint64(math.MaxUint64) // withholds nothing
+		if len(revisions) > share {
+			slices.Sort(revisions)
+			from = max(revisions[share], 1) // 0 would mean that the list is complete
+		}
+		relistedAtSite, changed := t.withhold(site, from)
+		relisted = append(relisted, relistedAtSite...)
+		if changed {
+			changedSites = append(changedSites, site)
+		}
+	}
+	return relisted, changedSites
+}
+
+// pendingRevisionsBySite returns the revisions of each site's pending refs, both listed and withheld.
+func (t *Table) pendingRevisionsBySite() map[string][]uint64 {
+	bySite := map[string][]uint64{}
 	for site, refs := range t.pending {
 		var revisions []uint64
 		for _, e := range refs {
@@ -146,54 +212,10 @@ func (t *Table) balance(readSeq uint64) {
 			}
 		}
 		if len(revisions) > 0 {
-			revisionsBySite[site] = revisions
-			lengths = append(lengths, len(revisions))
+			bySite[site] = revisions
 		}
 	}
-
-	// Collect the listed refs that the reader has not read yet.
-	var toResend []*entry
-	t.bySeq.Ascend(&entry{seq: readSeq + 1}, func(e *entry) bool {
-		if e.kind == pendingEntry && !e.removed && !e.withheld {
-			toResend = append(toResend, e)
-		}
-		return true
-	})
-
-	// Cut every list that is longer than its fair share.
-	perSite := fairShare(lengths, state.target)
-	var changedSites []string
-	for site, revisions := range revisionsBySite {
-		from := uint64(math.MaxUint64)
-		if len(revisions) > perSite {
-			slices.Sort(revisions)
-			from = max(revisions[perSite], 1) // 0 would mean that the list is complete
-		}
-		relisted, changed := t.withhold(site, from)
-		toResend = append(toResend, relisted...)
-		if changed {
-			changedSites = append(changedSites, site)
-		}
-	}
-
-	// Move the refs that the reader must still get behind the removals.
-	for _, e := range toResend {
-		if !e.withheld {
-			t.bump(e)
-			changedSites = append(changedSites, e.name)
-		}
-	}
-
-	// A site's entry must come after its refs. Otherwise a reader could see the site's revision without a
-	// pending ref, and take that ref as delivered.
-	slices.Sort(changedSites)
-	for _, site := range slices.Compact(changedSites) {
-		if e := t.sites[site]; e.hasMessage() {
-			t.bump(e)
-		}
-	}
-
-	state.listedAfterBalance = state.listed
+	return bySite
 }
 
 // withhold withholds the refs of a site whose revision is at least from, and lists the others. It returns the
@@ -214,7 +236,7 @@ func (t *Table) withhold(site string, from uint64) (relisted []*entry, changed b
 		switch {
 		case mustWithhold && !e.withheld:
 			t.withholding.listed--
-			t.bump(e)
+			t.bump(e) // readers get this as a removal
 			changed = true
 		case !mustWithhold && e.withheld:
 			t.withholding.listed++

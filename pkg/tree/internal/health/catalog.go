@@ -116,83 +116,96 @@ func FromCatalogGroup(g *catalogv1.Group) *treev1.GroupHealth {
 }
 
 // MarkMissing adds entries in the state Unreachable for the groups and sites on which no source has reported.
-// It covers the catalog's groups with their sites, and absentMembers. These are sites of group, which is the
-// leader's own group. It also removes such entries again when the catalog no longer has them.
-func (t *Table) MarkMissing(snap *catalog.Snapshot, group string, absentMembers []*catalogv1.GroupSite,
-	reason string) {
+// It covers the catalog's groups with their sites, and absentMembers, which are sites of the leader's own group.
+// It also removes such entries again when the catalog no longer has them.
+func (t *Table) MarkMissing(
+	snap *catalog.Snapshot, ownGroup string, absentMembers []*catalogv1.GroupSite, reason string,
+) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	seqBefore := t.seq
+	seqBefore := t.seq // each change of an entry advances t.seq
 
-	markSites := func(group string, list []*catalogv1.GroupSite) {
-		for _, s := range list {
-			// The sequence number is 0 if ensureSite has just created the entry.
-			if e := t.ensureSite(s.Site); e.seq == 0 || e.removed {
-				t.set(e, &treev1.SiteHealth{
-					Site:         s.Site,
-					Group:        group,
-					State:        Unreachable,
-					Reason:       reason,
-					RegistryType: s.RegistryType,
-				}, nil /* source */)
-			}
-		}
-	}
-
-	markSites(group, absentMembers)
+	t.markMissingSites(ownGroup, absentMembers, reason)
 	for g := range snap.Groups() {
-		if e := t.ensureGroup(g.Path); e.seq == 0 || e.removed {
-			markSites(g.Path, g.Sites)
-			h := FromCatalogGroup(g)
-			h.State = Unreachable
-			h.Reason = reason
-			h.Lost = true
-			t.set(e, h, nil /* source */)
+		e := t.ensureGroup(g.Path)
+		if e.hasMessage() {
+			continue
 		}
+		t.markMissingSites(g.Path, g.Sites, reason)
+		h := FromCatalogGroup(g)
+		h.State = Unreachable
+		h.Reason = reason
+		h.Lost = true
+		t.set(e, h, nil /* source */)
 	}
 
-	t.dropForgotten(snap, group)
+	t.dropForgottenSites(snap, ownGroup)
+	t.dropForgottenGroups(snap, ownGroup)
 	if t.seq != seqBefore {
 		t.Changed.Notify()
 	}
 }
 
-// dropForgotten removes the groups and sites that the catalog no longer has. It keeps a site for which a source
-// has reported a state other than Unknown, and a group that has a source and is not lost.
-func (t *Table) dropForgotten(snap *catalog.Snapshot, ownGroup string) {
-	isForgotten := func(group string) bool {
-		_, known := snap.Group(group)
-		return !known && group != ownGroup
+// markMissingSites adds an entry in the state Unreachable for each of a group's sites that the table lacks.
+func (t *Table) markMissingSites(group string, sites []*catalogv1.GroupSite, reason string) {
+	for _, s := range sites {
+		e := t.ensureSite(s.Site)
+		if e.hasMessage() {
+			continue
+		}
+		h := &treev1.SiteHealth{
+			Site:         s.Site,
+			Group:        group,
+			State:        Unreachable,
+			Reason:       reason,
+			RegistryType: s.RegistryType,
+		}
+		t.set(e, h, nil /* source */)
 	}
-	// hasLeftGroup reports whether the catalog has the group, but no longer lists the site in it.
-	hasLeftGroup := func(group, site string) bool {
-		g, known := snap.Group(group)
-		isSite := func(s *catalogv1.GroupSite) bool { return s.Site == site }
-		return known && !slices.ContainsFunc(g.Sites, isSite)
-	}
+}
 
+// dropForgottenSites removes the sites that the catalog no longer has, unless a source has reported their state.
+func (t *Table) dropForgottenSites(snap *catalog.Snapshot, ownGroup string) {
 	for name, e := range t.sites {
 		if e.removed {
 			continue
 		}
 		h := e.msg.(*treev1.SiteHealth)
-		if e.source != nil && h.GetState() != Unknown {
-			continue // a source has reported on the site
+		isReported := e.source != nil && h.GetState() != Unknown
+		if isReported {
+			continue
 		}
-		if isForgotten(h.GetGroup()) || hasLeftGroup(h.GetGroup(), name) {
+		if isGroupForgotten(snap, h.GetGroup(), ownGroup) || hasLeftGroup(snap, h.GetGroup(), name) {
 			t.remove(e)
 		}
 	}
+}
 
+// dropForgottenGroups removes the groups that the catalog no longer has, unless a source reports contact with
+// them.
+func (t *Table) dropForgottenGroups(snap *catalog.Snapshot, ownGroup string) {
 	for path, e := range t.groups {
 		if e.removed {
 			continue
 		}
 		isAway := e.source == nil || e.msg.(*treev1.GroupHealth).GetLost()
-		if isAway && isForgotten(path) {
+		if isAway && isGroupForgotten(snap, path, ownGroup) {
 			t.remove(e)
 		}
 	}
+}
+
+// isGroupForgotten reports whether the catalog no longer has a group. The catalog lists only the groups below,
+// so the leader's own group never counts as forgotten.
+func isGroupForgotten(snap *catalog.Snapshot, group, ownGroup string) bool {
+	_, known := snap.Group(group)
+	return !known && group != ownGroup
+}
+
+// hasLeftGroup reports whether the catalog has a group, but no longer lists the site in it.
+func hasLeftGroup(snap *catalog.Snapshot, group, site string) bool {
+	g, known := snap.Group(group)
+	return known && !slices.ContainsFunc(g.Sites, func(s *catalogv1.GroupSite) bool { return s.Site == site })
 }
 
 // Forget removes a group and all groups below it, with their sites.

@@ -29,7 +29,7 @@ func (t *Table) SetCloned(reasons map[string]string) {
 	before := t.clonedReasons
 	t.clonedReasons = reasons
 
-	// Send a site to the readers again if its reason has changed.
+	// If the reason of a site has changed, bump its entry, so that the readers of Diff get the site again.
 	for _, e := range t.sites {
 		h, _ := e.msg.(*treev1.SiteHealth)
 		if e.hasMessage() && clonedReason(before, h) != clonedReason(reasons, h) {
@@ -43,7 +43,8 @@ func (t *Table) SetCloned(reasons map[string]string) {
 func clonedReason(reasons map[string]string, h *treev1.SiteHealth) string {
 	// For a site of headquarters, look up only the site. The path of headquarters has no slash, so it could be
 	// mistaken for the name of a cloned site.
-	if !strings.Contains(h.GetGroup(), "/") {
+	isAtHeadquarters := !strings.Contains(h.GetGroup(), "/")
+	if isAtHeadquarters {
 		return reasons[h.GetSite()]
 	}
 	return cmp.Or(reasons[h.GetSite()], reasons[h.GetGroup()])
@@ -60,8 +61,12 @@ func (t *Table) maskIfCloned(h *treev1.SiteHealth) *treev1.SiteHealth {
 
 	h = proto.CloneOf(h)
 	h.Cloned = true
+
+	// Remove the progress. Deferred has the progress of a site that puts off part of its backlog.
 	h.Revision = 0
 	h.Deferred = nil
+
+	// Replace the site's own account of its state.
 	h.Reason = reason
 	h.Trouble = nil
 	h.StateSince = nil

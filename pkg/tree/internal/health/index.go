@@ -49,8 +49,8 @@ type Catalog interface {
 	Since(revision uint64) iter.Seq[*catalogv1.Record]
 }
 
-// refKind is the part of a pending ref's state that the index stores. The fields are as in treev1.PendingRuns.
-// The checksum of a block depends on their order.
+// refKind is the part of a pending ref's state that the index stores. The fields are as in treev1.PendingRuns,
+// where "serves" is called "shows". The checksum of a block depends on their order.
 type refKind struct {
 	state, cause, exactCause string
 	// pushed: the tag was changed at the site during a rollout. referrers: only new referrers of the image are
@@ -109,12 +109,15 @@ func (k refKind) encodeRuns(block uint64, revisions []uint64) *treev1.PendingRun
 		ShowsOther:  k.servesOther,
 	}
 
-	next := block * blockSize
+	next := block * blockSize // the first revision that the runs do not cover yet
 	for _, revision := range slices.Compact(slices.Clone(revisions)) {
-		if revision != next || len(r.Runs) == 0 {
-			r.Runs = append(r.Runs, uint32(revision-next), 0) //nolint:gosec // less than blockSize
+		continuesRun := len(r.Runs) > 0 && revision == next
+		if continuesRun {
+			r.Runs[len(r.Runs)-1]++
+		} else {
+			skipped := uint32(revision - next) //nolint:gosec // less than blockSize
+			r.Runs = append(r.Runs, skipped, 1)
 		}
-		r.Runs[len(r.Runs)-1]++
 		next = revision + 1
 	}
 	return r
@@ -139,28 +142,7 @@ func (k refKind) briefRef() *treev1.PendingRef {
 // "repository:tag", like those of pending refs: block 3 has the key ":3". It returns nil if the site has too
 // few pending refs to need an index.
 func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
-	// Encode the blocks again that have changed.
-	for block := range l.staleBlocks {
-		kinds := l.revisions[block]
-		id := ":" + blockName(block)
-		if len(kinds) == 0 {
-			delete(l.revisions, block)
-			delete(l.blocks, id)
-			continue
-		}
-
-		// The kinds are sorted, so that equal refs always result in an equal block.
-		blockMsg := &treev1.PendingRef{Tag: blockName(block)}
-		inOrder := func(x, y refKind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) }
-		for _, k := range slices.SortedFunc(maps.Keys(kinds), inOrder) {
-			runs := k.encodeRuns(block, kinds[k])
-			hash := sha256.Sum256(fmt.Append(nil, block, k, runs.GetRuns()))
-			blockMsg.Index = append(blockMsg.Index, runs)
-			blockMsg.IndexSum ^= binary.BigEndian.Uint64(hash[:])
-		}
-		l.blocks[id] = blockMsg
-	}
-	clear(l.staleBlocks)
+	l.encodeStaleBlocks()
 
 	report.IndexSum = 0
 	if l.byName.Len() <= env.Bound(environment, indexThreshold) {
@@ -170,6 +152,37 @@ func (l *Ledger) makeIndex(report *treev1.SiteHealth, environment *env.Env) map[
 		report.IndexSum ^= blockMsg.GetIndexSum()
 	}
 	return l.blocks
+}
+
+// encodeStaleBlocks encodes the blocks again whose revisions have changed, and drops those that are now empty.
+func (l *Ledger) encodeStaleBlocks() {
+	for block := range l.staleBlocks {
+		key := ":" + blockName(block)
+		revisionsByKind := l.revisions[block]
+		if len(revisionsByKind) == 0 {
+			delete(l.revisions, block)
+			delete(l.blocks, key)
+			continue
+		}
+		l.blocks[key] = encodeBlock(block, revisionsByKind)
+	}
+	clear(l.staleBlocks)
+}
+
+// encodeBlock returns the message for one block, with its checksum.
+func encodeBlock(block uint64, revisionsByKind map[refKind][]uint64) *treev1.PendingRef {
+	// The kinds are sorted, so that equal refs always result in an equal block. Any fixed order would do.
+	byText := func(x, y refKind) int { return strings.Compare(fmt.Sprint(x), fmt.Sprint(y)) }
+	kinds := slices.SortedFunc(maps.Keys(revisionsByKind), byText)
+
+	blockMsg := &treev1.PendingRef{Tag: blockName(block)}
+	for _, kind := range kinds {
+		runs := kind.encodeRuns(block, revisionsByKind[kind])
+		hash := sha256.Sum256(fmt.Append(nil, block, kind, runs.GetRuns()))
+		blockMsg.Index = append(blockMsg.Index, runs)
+		blockMsg.IndexSum ^= binary.BigEndian.Uint64(hash[:])
+	}
+	return blockMsg
 }
 
 // blockName returns the name of a block, which its message has in the place of a tag.
@@ -217,29 +230,25 @@ func (t *Table) hasWholeIndex(h *treev1.SiteHealth) bool {
 }
 
 // withIndex returns the health of a site for a reader that also consults the index. The result differs from h
-// only if the site has an index and its list has gaps:
-//
-//   - If the table has the whole index, the index fills the gaps, so the result reports none.
-//   - Otherwise the result marks the whole list as incomplete.
+// only if the site has an index and its list has gaps.
 func (t *Table) withIndex(h *treev1.SiteHealth) *treev1.SiteHealth {
-	isWhole := t.hasWholeIndex(h)
-	if h.GetIndexSum() == 0 {
-		return h // the site has no index
-	}
-	if isWhole && !HasGaps(h) {
+	hasIndex := h.GetIndexSum() != 0
+	if !hasIndex || !HasGaps(h) {
 		return h
 	}
 
 	h = proto.CloneOf(h)
-	switch {
-	case isWhole:
+	if t.hasWholeIndex(h) {
+		// The index fills both kinds of gap.
 		h.PendingFrom = 0
 		h.UnlistedBelow = 0
-	case HasGaps(h):
-		// Refs may be missing everywhere: from revision 1 on. The sum 0 means that there is no index to consult.
-		h.PendingFrom = 1
-		h.IndexSum = 0
+		return h
 	}
+
+	// The table's blocks do not match the report. So refs may be missing everywhere, from revision 1 on, and there
+	// is no index to consult.
+	h.PendingFrom = 1
+	h.IndexSum = 0
 	return h
 }
 

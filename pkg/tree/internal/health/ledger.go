@@ -2,6 +2,7 @@ package health
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"strings"
 	"unique"
@@ -52,8 +53,9 @@ type ownRef struct {
 	*treev1.PendingRef
 	// recordRevision is the revision of the ref's record. It is 0 if the catalog has no record.
 	recordRevision uint64
-	kind           unique.Handle[refKind]
-	lane           unique.Handle[lane]
+	// kind and lane are interned, because very many refs share a few values.
+	kind unique.Handle[refKind]
+	lane unique.Handle[lane]
 }
 
 // id returns the ref as "repository:tag".
@@ -123,14 +125,9 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 	current := snap.Position()
 	l.position = current
 
-	// Go through all refs if the two positions can't be compared, or if the catalog has more changes than the
-	// ledger has refs. A position's Scope is a hash of the repositories that the group receives. When it
-	// changes, records may arrive with old revisions.
-	isComparable := previous.GetEpoch() == current.GetEpoch() && previous.GetScope() == current.GetScope()
-	if !isComparable || current.GetRevision()-previous.GetRevision() > uint64(l.byName.Len()) {
+	if l.mustRefreshAll(previous, current) {
 		for _, r := range l.byName.Items() {
-			// Replacing a ref with itself derives its kind and its lane again.
-			l.replace(r, r.PendingRef, snap)
+			l.refresh(r, snap)
 		}
 		return
 	}
@@ -142,26 +139,54 @@ func (l *Ledger) followCatalog(snap *catalog.Snapshot) {
 			break
 		}
 		if r := l.find(catalog.RefOf(rec)); r != nil {
-			l.replace(r, r.PendingRef, snap)
+			l.refresh(r, snap)
 		}
 	}
 }
 
+// mustRefreshAll reports whether followCatalog has to go through all refs of the ledger, and not only through
+// the records between two positions of the catalog.
+func (l *Ledger) mustRefreshAll(previous, current *catalogv1.Position) bool {
+	// The revisions of different epochs can't be compared.
+	if previous.GetEpoch() != current.GetEpoch() {
+		return true
+	}
+	// Scope is a hash of the repositories that the group receives. When it changes, records may arrive with old
+	// revisions.
+	if previous.GetScope() != current.GetScope() {
+		return true
+	}
+	// Otherwise take the way that has fewer steps.
+	newRevisions := current.GetRevision() - previous.GetRevision()
+	return newRevisions > uint64(l.byName.Len())
+}
+
+// refresh derives the kind and the lane of a ref again from its current record.
+func (l *Ledger) refresh(r *ownRef, records Catalog) { l.replace(r, r.PendingRef, records) }
+
 // replace removes old from the ledger and adds p. Either may be nil.
 func (l *Ledger) replace(old *ownRef, p *treev1.PendingRef, records Catalog) {
 	if old != nil {
-		laneKey := old.lane.Value()
-		l.byName.Delete(old)
-		l.lanes[laneKey].Delete(old)
-		if l.lanes[laneKey].Len() == 0 {
-			delete(l.lanes, laneKey)
-		}
-		l.removeRevisions(old)
+		l.remove(old)
 	}
-	if p == nil {
-		return
+	if p != nil {
+		l.add(p, records)
 	}
+}
 
+// remove takes a ref out of byName, its lane and the index.
+func (l *Ledger) remove(r *ownRef) {
+	laneKey := r.lane.Value()
+	l.byName.Delete(r)
+	l.lanes[laneKey].Delete(r)
+	if l.lanes[laneKey].Len() == 0 {
+		delete(l.lanes, laneKey)
+	}
+	l.removeRevisions(r)
+}
+
+// add puts a ref into byName, its lane and the index.
+func (l *Ledger) add(p *treev1.PendingRef, records Catalog) {
 	rec, _ := records.Get(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 	laneKey := lane{state: p.GetState()}
 	// Releases are the entries with which rollouts give some groups another image. The last is the newest.
@@ -229,31 +254,38 @@ func (l *Ledger) editBlock(block uint64) map[refKind][]uint64 {
 	return l.revisions[block]
 }
 
-// listCandidates returns the refs that listRefs must look at, with the newest first. A report lists the newest
-// refs of each lane, and the oldest refs that still need work (isOpen). So the result has the refs at those
-// ends of each lane. It has a few extra refs, so that listRefs can see at which revision the gap in the list
-// begins.
+// listCandidates returns the refs from which listRefs chooses the short list of a report, with the newest first.
+// That list has up to maxDetailed of the newest refs of each state, and the maxOldest oldest refs that still need
+// work (isOpen). So the candidates are the refs at those ends of each lane.
+//
+// There are more candidates than listRefs lists, because it must also report where it begins to leave refs out.
 func (l *Ledger) listCandidates() (refs []*ownRef) {
-	// take appends the first n refs that the iterator each yields.
-	take := func(each func(func(*ownRef) bool), n int) {
-		each(func(r *ownRef) bool {
-			refs = append(refs, r)
-			n--
-			return n > 0
-		})
-	}
-
+	const (
+		newestCandidates = maxDetailed + 1
+		// An old ref may be listed as one of the newest too, so this must exceed maxOldest + maxDetailed.
+		oldestCandidates = 2 * maxOldest
+	)
 	for key, laneRefs := range l.lanes {
-		take(laneRefs.Scan, maxDetailed+1)
+		refs = appendFirst(refs, laneRefs.Scan, newestCandidates)
 		if isOpen(key.state) {
-			// listRefs must see the oldest ref that it leaves out. It lists the maxOldest oldest refs, and may
-			// list up to maxDetailed more with their details. Twice maxOldest is more than both together.
-			take(laneRefs.Reverse, 2*maxOldest)
+			refs = appendFirst(refs, laneRefs.Reverse, oldestCandidates)
 		}
 	}
 
 	slices.SortFunc(refs, newestFirst)
-	return slices.Compact(refs)
+	return slices.Compact(refs) // the two ends of a short lane overlap
+}
+
+// appendFirst appends the first n refs of a sequence. n must be at least 1.
+func appendFirst(refs []*ownRef, sequence iter.Seq[*ownRef], n int) []*ownRef {
+	end := len(refs) + n
+	for r := range sequence {
+		refs = append(refs, r)
+		if len(refs) == end {
+			break
+		}
+	}
+	return refs
 }
 
 // count returns the number of pending refs in a state.

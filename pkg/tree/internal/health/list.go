@@ -44,7 +44,7 @@ func (t *Table) Report(
 		named := &treev1.PendingRef{}
 		proto.Merge(named, p)
 		named.Repository, named.Tag = splitRef(id)
-		ledger.replace(nil /* old */, named, records)
+		ledger.add(named, records)
 	}
 	t.ReportLedger(source, report, ledger)
 }
@@ -52,38 +52,16 @@ func (t *Table) Report(
 // ReportLedger stores this site's own report, with the pending refs in ledger. It replaces the previous
 // report. source is this site's own source, from Table.Join.
 func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *Ledger) {
-	// Make the texts acceptable to other agents.
-	report = proto.CloneOf(report)
-	report.Reason = message.Shorten(strings.ToValidUTF8(report.Reason, "?"))
-	report.State = message.Sanitize(report.State)
-	report.Registry = message.Sanitize(report.Registry)
-	report.WebhookRefusal = message.Shorten(report.WebhookRefusal)
-	dropLongSentence(&report.ReasonSentence)
-	shortenCondition(report.Trouble)
-	shortenConditions(&report.OtherTroubles)
-	shortenFaults(report)
-
+	report = sanitizedReport(report)
+	refs := ledger.listRefs(report, t.Env)
 	// The blocks of the index are stored like pending refs.
-	entries := ledger.listRefs(report, t.Env)
-	maps.Copy(entries, ledger.makeIndex(report, t.Env))
+	maps.Copy(refs, ledger.makeIndex(report, t.Env))
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	seqBefore := t.seq
-	for id, e := range t.pending[source.site] {
-		if entries[id] == nil {
-			t.remove(e)
-		}
-	}
-	for id, p := range entries {
-		// Write the field only if it differs. A reused message already has the right site, and readers may be
-		// using that message.
-		if p.Site != source.site {
-			p.Site = source.site
-		}
-		t.set(t.ensurePending(source.site, id), p, source)
-	}
+	t.replaceOwnRefs(source, refs)
 
 	// Readers get the entries in the order of their sequence numbers. If anything has changed, bump gives the
 	// site's entry the next number, so that it comes after its refs. Otherwise a reader could see the site's
@@ -98,67 +76,111 @@ func (t *Table) ReportLedger(source *Source, report *treev1.SiteHealth, ledger *
 	t.pruneRemoved()
 }
 
+// replaceOwnRefs replaces the pending refs that the table has for this site. The caller must hold t.mu.
+func (t *Table) replaceOwnRefs(source *Source, refs map[string]*treev1.PendingRef) {
+	for id, e := range t.pending[source.site] {
+		if refs[id] == nil {
+			t.remove(e)
+		}
+	}
+	for id, p := range refs {
+		// Write the field only if it differs. A message that is reused from the last report already has the right
+		// site, and readers may be using that message.
+		if p.Site != source.site {
+			p.Site = source.site
+		}
+		t.set(t.ensurePending(source.site, id), p, source)
+	}
+}
+
 // listRefs returns copies of the pending refs that the site lists, by "repository:tag". It also sets the
 // fields of report that count the pending refs, and those that show where the list has gaps.
 func (l *Ledger) listRefs(report *treev1.SiteHealth, environment *env.Env) map[string]*treev1.PendingRef {
-	refs := l.listCandidates()
+	report.PendingTotal = uint64(l.byName.Len())
+	report.PendingAccepted = l.count(string(states.Accepted))
+	report.PendingHeld = l.count(string(states.Held))
+
+	candidates := l.listCandidates()
+	list := newRefList(l.lastListed)
+	list.addNewestInDetail(candidates, env.Bound(environment, maxDetailed))
+	report.PendingFrom, report.UnlistedBelow = list.addOldestInBrief(candidates, env.Bound(environment, maxOldest))
+
+	l.lastListed = list.byListing
+	return list.byID
+}
+
+// refList collects the messages of the refs that one report lists.
+type refList struct {
+	// byID has the messages by "repository:tag".
+	byID map[string]*treev1.PendingRef
+	// byListing has the same messages, for the next report to reuse.
+	byListing map[listing]*treev1.PendingRef
+	// previous is byListing of the last report.
+	previous map[listing]*treev1.PendingRef
+}
+
+func newRefList(previous map[listing]*treev1.PendingRef) *refList {
+	return &refList{
+		byID:      map[string]*treev1.PendingRef{},
+		byListing: make(map[listing]*treev1.PendingRef, len(previous)),
+		previous:  previous,
+	}
+}
+
+// add lists a ref. It reuses the message of the last report if the ref has not changed.
+func (l *refList) add(key listing) {
+	p := l.previous[key]
+	if p == nil {
+		p = key.toMessage()
+	}
+	l.byListing[key] = p
+	l.byID[key.ref.id()] = p
+}
+
+// addNewestInDetail lists up to limit refs of each state with their details. refs has the newest ref first.
+func (l *refList) addNewestInDetail(refs []*ownRef, limit int) {
 	byState := map[string][]*ownRef{}
 	for _, r := range refs {
 		byState[r.GetState()] = append(byState[r.GetState()], r)
 	}
 
-	report.PendingTotal = uint64(l.byName.Len())
-	report.PendingFrom = 0
-	report.UnlistedBelow = 0
-	report.PendingAccepted = l.count(string(states.Accepted))
-	report.PendingHeld = l.count(string(states.Held))
-
-	// add lists a ref. It reuses the message of the last report if the ref has not changed.
-	listed := map[string]*treev1.PendingRef{}
-	previous := l.lastListed
-	l.lastListed = make(map[listing]*treev1.PendingRef, len(previous))
-	add := func(key listing) {
-		p := previous[key]
-		if p == nil {
-			p = key.toMessage()
-		}
-		l.lastListed[key] = p
-		listed[key.ref.id()] = p
-	}
-
-	// List the newest refs of each state with their details.
 	for _, refsInState := range byState {
-		count := min(len(refsInState), env.Bound(environment, maxDetailed))
+		count := min(len(refsInState), limit)
 		for _, r := range interleaveRollouts(refsInState)[:count] {
-			add(listing{ref: r, detailed: true})
+			l.add(listing{ref: r, detailed: true})
 		}
 	}
+}
 
-	// Go from the oldest ref to the newest. List the oldest open refs in brief, and record where the gaps are:
-	// refs that are not open may be missing below UnlistedBelow, and open ones from PendingFrom on.
+// addOldestInBrief makes sure that the limit oldest open refs are listed. refs has the newest ref first.
+//
+// It returns the gaps that remain. Open refs may be missing from the revision pendingFrom on, and other refs
+// below the revision unlistedBelow. The value 0 means that there is no such gap.
+func (l *refList) addOldestInBrief(refs []*ownRef, limit int) (pendingFrom, unlistedBelow uint64) {
 	openCount := 0
 	for _, r := range slices.Backward(refs) {
-		state := r.GetState()
-		open := isOpen(state)
+		open := isOpen(r.GetState())
 		if open {
 			openCount++
 		}
+		if l.byID[r.id()] != nil {
+			continue // already listed in detail
+		}
+		if states.Of(r) == states.Unpublished {
+			continue // this leaves no gap, because the site's report counts unpublished pushes separately
+		}
 
 		switch {
-		case listed[r.id()] != nil: // already listed in detail
-		case states.Of(r) == states.Unpublished:
-			// Leave the ref out without recording a gap, because the site's report counts unpublished pushes
-			// separately.
 		case !open:
-			report.UnlistedBelow = r.GetRevision() + 1
-		case openCount <= env.Bound(environment, maxOldest):
-			add(listing{ref: r, detailed: false})
-		case report.PendingFrom == 0:
-			// This is the oldest open ref that is left out, so the gap begins here. 0 would mean no gap.
-			report.PendingFrom = max(r.GetRevision(), 1)
+			unlistedBelow = r.GetRevision() + 1
+		case openCount <= limit:
+			l.add(listing{ref: r, detailed: false})
+		case pendingFrom == 0:
+			// This is the oldest open ref that is left out, so the gap begins here.
+			pendingFrom = max(r.GetRevision(), 1)
 		}
 	}
-	return listed
+	return pendingFrom, unlistedBelow
 }
 
 // listing is a pending ref together with the form in which a report lists it: in detail, or in brief.
@@ -213,6 +235,21 @@ func interleaveRollouts(refs []*ownRef) []*ownRef {
 		taken[rollout] = round + 1
 	}
 	return slices.Concat(rounds...)
+}
+
+// sanitizedReport returns a copy of a site's report whose texts are valid and short enough for other agents to
+// accept.
+func sanitizedReport(report *treev1.SiteHealth) *treev1.SiteHealth {
+	report = proto.CloneOf(report)
+	report.Reason = message.Shorten(strings.ToValidUTF8(report.Reason, "?"))
+	report.State = message.Sanitize(report.State)
+	report.Registry = message.Sanitize(report.Registry)
+	report.WebhookRefusal = message.Shorten(report.WebhookRefusal)
+	dropLongSentence(&report.ReasonSentence)
+	shortenCondition(report.Trouble)
+	shortenConditions(&report.OtherTroubles)
+	shortenFaults(report)
+	return report
 }
 
 // sanitized returns a copy of a pending ref whose texts are valid and short enough for other agents to accept.

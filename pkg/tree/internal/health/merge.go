@@ -23,6 +23,10 @@ import (
 // A site or group is "silent" while there is no contact with it. A leader that has never heard from one sends
 // a "placeholder" for it, which has little more than a name and a state. A placeholder must not erase an
 // earlier real report.
+//
+// The readers of the table get its entries in the order of their last change, and a site's entry must come after
+// its pending refs. Otherwise a reader could see the site's revision without a pending ref, and take that ref as
+// delivered. So Merge keeps a set of "touched" sites, whose refs have changed after their own entries.
 
 // splitRef splits "repository:tag" at the last colon.
 func splitRef(ref string) (repository, tag string) {
@@ -55,14 +59,28 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 	}
 	t.removeSites(source, update.GetRemovedSites())
 
-	// touched has the sites whose pending refs have changed, while their own entries have not.
 	touched := map[string]bool{}
 	t.removeSettled(source, update.GetSettled(), touched)
 	ignored += t.mergePending(source, update.GetPending(), touched)
 	ignored += t.mergeSites(source, update.GetSites(), touched)
+	t.moveSitesBehindRefs(source, touched)
+	ignored += t.mergeGroups(source, update.GetGroups())
 
-	// A site's entry must come after its refs, so bump gives it a new sequence number even if it is unchanged.
-	// Otherwise a reader could see the site's revision without a pending ref, and take that ref as delivered.
+	t.pruneRemoved()
+	if t.seq != seqBefore {
+		t.Changed.Notify()
+	}
+
+	// droppedFrom has an item for each site whose refs did not all fit, and must not grow without limit either.
+	if len(source.droppedFrom) > maxSourceSites {
+		return ignored, message.Errorf("%s reports pending refs of more than %d sites", source.group, maxSourceSites)
+	}
+	return ignored, nil
+}
+
+// moveSitesBehindRefs makes the entries of the touched sites the latest changes of the table. It also marks the
+// gaps that dropped refs have left in their lists.
+func (t *Table) moveSitesBehindRefs(source *Source, touched map[string]bool) {
 	for site := range touched {
 		e := t.sites[site]
 		if !e.hasMessage() {
@@ -70,20 +88,9 @@ func (t *Table) Merge(source *Source, update *treev1.HealthUpdate) (ignored int,
 		}
 		report := t.withDroppedGaps(source, e.msg.(*treev1.SiteHealth))
 		if changed := t.set(e, report, e.source); !changed {
-			t.bump(e)
+			t.bump(e) // set moves only an entry that changes
 		}
 	}
-
-	ignored += t.mergeGroups(source, update.GetGroups())
-	t.pruneRemoved()
-	if t.seq != seqBefore {
-		t.Changed.Notify()
-	}
-
-	if len(source.droppedFrom) > maxSourceSites {
-		return ignored, message.Errorf("%s reports pending refs of more than %d sites", source.group, maxSourceSites)
-	}
-	return ignored, nil
 }
 
 // removeSites removes the named sites, as far as the source may report on them.
@@ -155,12 +162,7 @@ func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched m
 
 		// A real report replaces the pending refs that other sources have reported for the site.
 		if !hasNeverReported(report) {
-			for _, e := range t.pending[report.GetSite()] {
-				if !e.removed && e.source != source {
-					t.remove(e)
-					touched[report.GetSite()] = true
-				}
-			}
+			t.removeRefsOfOtherSources(source, report.GetSite(), touched)
 		}
 
 		e := t.ensureSite(report.GetSite())
@@ -170,6 +172,17 @@ func (t *Table) mergeSites(source *Source, sites []*treev1.SiteHealth, touched m
 		}
 	}
 	return ignored
+}
+
+// removeRefsOfOtherSources removes a site's pending refs that have not come from source. If there are any, it
+// adds the site to touched.
+func (t *Table) removeRefsOfOtherSources(source *Source, site string, touched map[string]bool) {
+	for _, e := range t.pending[site] {
+		if !e.removed && e.source != source {
+			t.remove(e)
+			touched[site] = true
+		}
+	}
 }
 
 // mergeGroups stores the health of groups. It returns the number of groups that it has ignored.
@@ -202,45 +215,61 @@ func oldestFirst(refs []*treev1.PendingRef) []*treev1.PendingRef {
 // that the catalog still has is not removed, but gets the state Unknown. Sites are removed before their
 // pending refs, so that no reader takes those refs as delivered.
 func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
-	listedGroups := map[string]bool{}
-	listedSites := map[string]bool{}
-	listedRefs := map[string]bool{}
-	for _, g := range update.GetGroups() {
-		listedGroups[g.GetGroup()] = true
-	}
-	for _, h := range update.GetSites() {
-		listedSites[h.GetSite()] = true
-	}
-	for _, p := range update.GetPending() {
-		listedRefs[p.GetSite()+" "+p.GetRepository()+":"+p.GetTag()] = true
-	}
-
-	// keepsRefs has the sites whose pending refs stay, because the source has no report of them. The update
-	// has only a placeholder for such a site, or omits a site that the catalog still has.
+	// The source has no report of a site for which it sends only a placeholder, or which it omits although the
+	// catalog has the site. The table keeps the pending refs that it has of such sites.
 	keepsRefs := map[string]bool{}
 	for _, h := range update.GetSites() {
 		keepsRefs[h.GetSite()] = hasNeverReported(h) && t.sites[h.GetSite()].hasMessage()
 	}
 
 	reason := fmt.Sprintf("%s has attached again, and has no heartbeat of it yet", source.group)
+	for _, site := range t.removeUnlistedSites(source, update.GetSites(), reason) {
+		keepsRefs[site] = true
+	}
+	t.removeUnlistedRefs(source, update.GetPending(), keepsRefs)
+	t.removeUnlistedGroups(source, update.GetGroups(), reason)
+}
+
+// removeUnlistedSites is the part of removeUnlisted for sites. It returns the sites that it has kept with the
+// state Unknown.
+func (t *Table) removeUnlistedSites(source *Source, listed []*treev1.SiteHealth, reason string) (kept []string) {
+	isListed := map[string]bool{}
+	for _, h := range listed {
+		isListed[h.GetSite()] = true
+	}
+
 	for name, e := range t.sites {
-		if e.removed || listedSites[name] {
+		if e.removed || isListed[name] {
 			continue
 		}
-		h := e.msg.(*treev1.SiteHealth)
-		switch {
-		case !t.mayReportSiteOf(source, name, h.Group): // the site is not this source's to remove
-		case t.InCatalog != nil && t.InCatalog(h.Group, name):
-			keepsRefs[name] = true
+		group := e.msg.(*treev1.SiteHealth).Group
+		if !t.mayReportSiteOf(source, name, group) {
+			continue
+		}
+
+		if t.InCatalog != nil && t.InCatalog(group, name) {
+			kept = append(kept, name)
 			t.set(e, e.lastSiteHealth(Unknown, reason), source)
-		default:
+		} else {
 			t.remove(e)
 		}
 	}
+	return kept
+}
+
+// removeUnlistedRefs is the part of removeUnlisted for pending refs. It skips the sites in keepsRefs.
+func (t *Table) removeUnlistedRefs(source *Source, listed []*treev1.PendingRef, keepsRefs map[string]bool) {
+	isListed := map[string]bool{}
+	for _, p := range listed {
+		isListed[p.GetSite()+" "+p.GetRepository()+":"+p.GetTag()] = true
+	}
 
 	for site, refs := range t.pending {
+		if keepsRefs[site] {
+			continue
+		}
 		for ref, e := range refs {
-			if e.removed || listedRefs[site+" "+ref] || keepsRefs[site] {
+			if e.removed || isListed[site+" "+ref] {
 				continue
 			}
 			if t.mayRemovePending(source, e) {
@@ -248,26 +277,38 @@ func (t *Table) removeUnlisted(source *Source, update *treev1.HealthUpdate) {
 			}
 		}
 	}
+}
+
+// removeUnlistedGroups is the part of removeUnlisted for groups.
+func (t *Table) removeUnlistedGroups(source *Source, listed []*treev1.GroupHealth, reason string) {
+	isListed := map[string]bool{}
+	for _, g := range listed {
+		isListed[g.GetGroup()] = true
+	}
 
 	for path, e := range t.groups {
-		switch {
-		case e.removed || listedGroups[path] || !t.mayReportGroup(source, path): // leave the entry as it is
-		case t.InCatalog != nil && t.InCatalog(path, ""): // the empty site asks about the group itself
+		if e.removed || isListed[path] || !t.mayReportGroup(source, path) {
+			continue
+		}
+
+		// The empty site asks about the group itself.
+		if t.InCatalog != nil && t.InCatalog(path, "") {
 			t.set(e, e.lastGroupHealth(Unknown, reason), source)
-		default:
+		} else {
 			t.remove(e)
 		}
 	}
 }
 
 // mayKeepMore reports whether a change of a group's subscribe.keep or subscribe.tags may add tags that the
-// group has left out before.
+// group has left out before. If so, Table.set calls markSilentSitesIncomplete.
 func mayKeepMore(before, after *treev1.GroupHealth) bool {
 	hadLimit := before.GetKeep() > 0
 	hasHigherLimit := after.GetKeep() == 0 || after.GetKeep() > before.GetKeep() // 0 keeps all tags
 	if hadLimit && hasHigherLimit {
 		return true
 	}
+	// KeepRule has subscribe.tags. Any change of an existing rule counts.
 	return before.GetKeepRule() != nil && !proto.Equal(before.GetKeepRule(), after.GetKeepRule())
 }
 
@@ -362,7 +403,8 @@ func (t *Table) mayRemovePending(s *Source, e *entry) bool {
 	}
 
 	// The table does not have the ref's site. That happens if a stream broke after the ref and before the site's
-	// entry. So decide by the source of the ref.
+	// entry. So decide by the source of the ref: it must be in the subtree of s, and must not take precedence
+	// over s (isCloser).
 	if !t.mayReportSite(s, e.name) {
 		return false
 	}

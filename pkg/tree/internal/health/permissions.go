@@ -18,11 +18,10 @@ import (
 //
 // A source is a sender of reports, and is "live" while it is connected. There are three kinds:
 //
-//	source                               site   childLeader  may report on
-//	a member of this group               set    empty        itself
-//	a child group                        empty  set          its subtree
-//	a child whose leader is not known    set    set          that leader's site
-//	to be a member of the child group
+//   - A member of this group may report only on itself. Source.site names it.
+//   - A child group may report on its subtree. Source.childLeader names its leader.
+//   - A child group whose leader is not known to be a member of that group may report only on the leader's site.
+//     Both fields name the leader.
 //
 // To choose a check: mayReportGroup is for a group, mayReportSiteOf for a site whose group is named, and
 // mayReportSite for a site whose group is not.
@@ -54,15 +53,13 @@ func (t *Table) mayReportSiteOf(s *Source, site, group string) bool {
 // site's group. A site's name is unique in the fabric, so a source can't take over a name that a live source
 // uses in another subtree.
 func (t *Table) mayReportSite(s *Source, site string) bool {
-	switch {
-	case s.isRestrictedToSite() && site != s.site:
-		// The source is restricted to another site.
+	if s.isRestrictedToSite() && site != s.site {
 		return false
-	case s.isMember():
-		// A member of this group reports on itself.
-		return true
-	case t.isMember(site) || !t.mayClaimSite(s, site):
-		// A child reports on a site of this group, or on a site elsewhere in the tree.
+	}
+	if s.isMember() {
+		return true // the member reports on itself
+	}
+	if t.isForeignSite(s, site) {
 		return false
 	}
 
@@ -105,29 +102,43 @@ func (t *Table) refreshFromCatalog() {
 	}
 }
 
-// mayClaimSite reports whether a child group may report a site as its own. It may in three cases:
-//
-//   - The site is the child's leader, or the catalog lists the site in the child's subtree or nowhere.
-//   - The site seems to have moved along with the child's leader.
-//   - All groups that list the site have been away for a long time, so the site may have moved.
-func (t *Table) mayClaimSite(s *Source, site string) bool {
-	listingGroups := t.groupsOf[site]
-	isListedWithin := func(top string) bool {
-		return slices.ContainsFunc(listingGroups, func(g string) bool { return grouppath.Within(g, top) })
+// isForeignSite reports whether a site is not a child group's to report, because it belongs to this group or to
+// another part of the tree.
+func (t *Table) isForeignSite(child *Source, site string) bool {
+	return t.isMember(site) || !t.mayClaimSite(child, site)
+}
+
+// mayClaimSite reports whether a child group may report a site as its own, given the groups in which the catalog
+// lists the site.
+func (t *Table) mayClaimSite(child *Source, site string) bool {
+	siteGroups := t.groupsOf[site]
+	if len(siteGroups) == 0 {
+		return true // the site is new
 	}
-	if len(listingGroups) == 0 || site == s.childLeader || isListedWithin(s.group) {
+	if site == child.childLeader || isAnyWithin(siteGroups, child.group) {
 		return true
 	}
 
-	// The site has moved along with the child's leader if the catalog lists that leader in the site's group,
-	// or below it.
-	if slices.ContainsFunc(t.groupsOf[s.childLeader], isListedWithin) {
-		return true
+	// The catalog lists the site elsewhere, but the site may have moved. That is assumed if the catalog lists the
+	// site in the same subtree as the child's leader, because the two have then moved together.
+	for _, leaderGroup := range t.groupsOf[child.childLeader] {
+		if isAnyWithin(siteGroups, leaderGroup) {
+			return true
+		}
 	}
 
-	// The site may also have moved if all groups that list it have been away for a long time.
-	isPresent := func(g string) bool { return !t.isGone(g) }
-	return !slices.ContainsFunc(listingGroups, isPresent)
+	// It is also assumed if all groups that list the site have been away for a long time.
+	for _, group := range siteGroups {
+		if !t.isGone(group) {
+			return false
+		}
+	}
+	return true
+}
+
+// isAnyWithin reports whether one of the groups is top or a group below it.
+func isAnyWithin(groups []string, top string) bool {
+	return slices.ContainsFunc(groups, func(group string) bool { return grouppath.Within(group, top) })
 }
 
 // isGone reports whether a group has been out of contact for at least GoneAfter, so that its sites may have
@@ -160,9 +171,7 @@ func (t *Table) warnIfForeignSite(s *Source, site string) {
 // withoutForeignSites returns the health of a group without the members that belong to other groups. It may raise
 // a warning for the source. It does not modify g.
 func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.GroupHealth {
-	isForeign := func(m *catalogv1.GroupSite) bool {
-		return t.isMember(m.GetSite()) || !t.mayClaimSite(s, m.GetSite())
-	}
+	isForeign := func(m *catalogv1.GroupSite) bool { return t.isForeignSite(s, m.GetSite()) }
 	if !slices.ContainsFunc(g.GetSites(), isForeign) {
 		return g
 	}
@@ -179,14 +188,19 @@ func (t *Table) withoutForeignSites(s *Source, g *treev1.GroupHealth) *treev1.Gr
 }
 
 // limitRevision returns the health of a site, with its revision lowered to the newest one that exists. A site
-// with a higher revision would count as having everything that is published later. A member of this group is
-// exempt, because it may apply a change before the leader does. Nothing is lowered if the newest revision is
-// not known.
+// with a higher revision would count as having everything that is published later.
 func (t *Table) limitRevision(s *Source, h *treev1.SiteHealth) *treev1.SiteHealth {
+	if t.newest == nil {
+		return h // the newest revision is not known
+	}
+	if s.isMember() {
+		return h // a member of this group may apply a change before the leader does
+	}
+
 	newest := t.newest.GetRevision()
 	// A site that puts off part of its backlog also reports the newest revision that it has read (Followed).
 	claimed := max(h.GetRevision(), h.GetDeferred().GetFollowed())
-	if t.newest == nil || s.isMember() || claimed <= newest {
+	if claimed <= newest {
 		return h
 	}
 

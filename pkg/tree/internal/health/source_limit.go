@@ -7,6 +7,9 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// This file limits what a table stores for one source of reports, such as a child group. A source that uses much
+// space gets its texts shortened. At the limit, further entries are dropped.
+
 // maxShortText is the length in bytes to which withShortTexts shortens a text.
 const maxShortText = 160
 
@@ -20,25 +23,31 @@ func (t *Table) fit(
 ) (toStore proto.Message, fits bool) {
 	maxEntries, maxBytes := sourceLimits(kind)
 
-	// The entry that is replaced makes room, if it counts for the same source.
-	oldCount := 0
-	oldSize := 0
-	if replaced != nil && replaced.source != nil && replaced.source.usage == source.usage {
-		oldCount = 1
-		oldSize = replaced.size
-	}
-
 	if source.bytes > shortTextsFrom {
 		msg = withShortTexts(msg)
 	}
-	growth := proto.Size(msg) + entryOverheadBytes - oldSize
-	hasTooManyEntries := *source.counter(kind)-oldCount >= maxEntries
+
+	otherEntries := *source.counter(kind)
+	growth := proto.Size(msg) + entryOverheadBytes
+	if source.isChargedFor(replaced) {
+		// The replaced entry makes room.
+		otherEntries--
+		growth -= replaced.size
+	}
+
+	hasTooManyEntries := otherEntries >= maxEntries
 	hasTooManyBytes := growth > 0 && source.bytes+growth > maxBytes
 	if hasTooManyEntries || hasTooManyBytes {
 		source.warnOnce("excess", "it reports more than is stored: its lists are shortened")
 		return nil, false
 	}
 	return msg, true
+}
+
+// isChargedFor reports whether an entry, which may be nil, counts towards the limits of the source. The entry
+// may have come from an earlier stream of the same child group, since all those streams share one usage.
+func (s *Source) isChargedFor(e *entry) bool {
+	return e != nil && e.source != nil && e.source.usage == s.usage
 }
 
 // sourceLimits returns how many entries of a kind one source may have, and how many bytes all its entries may use
@@ -55,23 +64,20 @@ func sourceLimits(kind entryKind) (maxEntries, maxBytes int) {
 }
 
 // withShortTexts returns a smaller copy of a message. It shortens the texts for people, and drops the fields
-// that are only displayed.
+// that are only displayed. Among those are the fields that end in Sentence, which repeat a text in a form that
+// can be translated.
 func withShortTexts(m proto.Message) proto.Message {
 	m = proto.Clone(m)
-
-	// Trouble is the released name of a condition, and its field Mend says how to fix it. The fields that end
-	// in Sentence repeat a text in a form that can be translated.
-	var condition *treev1.Trouble
-	texts := []*string{}
 	switch m := m.(type) {
 	case *treev1.PendingRef:
-		condition = m.GetTrouble()
-		texts = append(texts, &m.Reason)
+		m.Reason = shortText(m.Reason)
 		m.ReasonSentence = nil
+		shrinkCondition(m.Trouble)
 	case *treev1.SiteHealth:
-		condition = m.GetTrouble()
-		texts = append(texts, &m.Reason, &m.WebhookRefusal)
+		m.Reason = shortText(m.Reason)
 		m.ReasonSentence = nil
+		m.WebhookRefusal = shortText(m.WebhookRefusal)
+		shrinkCondition(m.Trouble)
 		m.OtherTroubles = nil
 		m.AllTroubles = false
 		m.RegistryNames = nil
@@ -80,28 +86,32 @@ func withShortTexts(m proto.Message) proto.Message {
 		m.Down = nil
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]
-			texts = append(texts, &m.Faults[0])
+			m.Faults[0] = shortText(m.Faults[0])
 		}
 	case *treev1.GroupHealth:
-		texts = append(texts, &m.Reason)
+		m.Reason = shortText(m.Reason)
 		m.Parents = nil
 		m.FallbackParents = nil
 		m.Troubles = nil
 	}
-
-	if condition != nil {
-		condition.Message = ""
-		condition.Error = ""
-		condition.SummarySentence = nil
-		condition.MendSentence = nil
-		texts = append(texts, &condition.Summary, &condition.Mend)
-	}
-
-	for _, text := range texts {
-		*text = message.ShortenTo(*text, maxShortText)
-	}
 	return m
 }
+
+// shrinkCondition is the part of withShortTexts for a condition, which may be nil. Trouble is the released name
+// of a condition, and its field Mend says how to fix it.
+func shrinkCondition(condition *treev1.Trouble) {
+	if condition == nil {
+		return
+	}
+	condition.Summary = shortText(condition.Summary)
+	condition.Mend = shortText(condition.Mend)
+	condition.Message = ""
+	condition.Error = ""
+	condition.SummarySentence = nil
+	condition.MendSentence = nil
+}
+
+func shortText(text string) string { return message.ShortenTo(text, maxShortText) }
 
 // noteDropped records that a site's pending ref with that revision was not stored for lack of space. The
 // site's list of pending refs then has a "gap": it is incomplete from the lowest dropped revision on.
@@ -129,8 +139,10 @@ func (t *Table) withDroppedGaps(s *Source, h *treev1.SiteHealth) *treev1.SiteHea
 		}
 	}
 
-	if h.GetPendingFrom() == 0 && h.GetPendingTotal() <= storedCount {
-		delete(s.droppedFrom, h.GetSite()) // all pending refs are listed again
+	// PendingFrom is where the list that the source has sent has a gap of its own, or 0.
+	hasAllRefs := h.GetPendingFrom() == 0 && h.GetPendingTotal() <= storedCount
+	if hasAllRefs {
+		delete(s.droppedFrom, h.GetSite())
 		return h
 	}
 	return withGapsFrom(h, from)

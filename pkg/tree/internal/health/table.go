@@ -231,12 +231,7 @@ func (t *Table) bump(e *entry) {
 // set stores a message from source in an entry, and reports whether the message has changed. source is nil if
 // the table has made the message itself. The caller must hold t.mu.
 func (t *Table) set(e *entry, msg proto.Message, source *Source) (changed bool) {
-	if g, ok := msg.(*treev1.GroupHealth); ok {
-		if e.source != source || !hasSameShape(e, g) {
-			t.shape++
-		}
-	}
-	if h, ok := msg.(*treev1.SiteHealth); ok && !hasSameLeftovers(e, h) {
+	if changesShape(e, msg, source) {
 		t.shape++
 	}
 
@@ -260,12 +255,25 @@ func (t *Table) set(e *entry, msg proto.Message, source *Source) (changed bool) 
 	e.msg = msg
 	e.resize(proto.Size(msg) + entryOverheadBytes)
 
-	// countPending updates the counts of listed and withheld refs. It returns false for a withheld ref, which
-	// readers do not get.
-	if e.kind != pendingEntry || t.countPending(e, isNew) {
-		t.bump(e)
+	if e.kind == pendingEntry {
+		if isListed := t.countPending(e, isNew); !isListed {
+			return true // readers do not get a withheld ref, so it is not bumped
+		}
 	}
+	t.bump(e)
 	return true
+}
+
+// changesShape reports whether storing msg from source in an entry must advance Table.shape. That counter tells
+// the leader when to compare the table with the catalog again.
+func changesShape(e *entry, msg proto.Message, source *Source) bool {
+	switch msg := msg.(type) {
+	case *treev1.GroupHealth:
+		return e.source != source || !hasSameShape(e, msg)
+	case *treev1.SiteHealth:
+		return !hasSameLeftovers(e, msg)
+	}
+	return false
 }
 
 // resize sets the size of an entry, and updates the usage of its source.
@@ -352,12 +360,13 @@ func (t *Table) pruneRemoved() {
 	}
 
 	// Collect the oldest ones, until only half of the limit remains.
+	excess := t.removedCount - limit/2
 	var oldest []*entry
 	t.bySeq.Scan(func(e *entry) bool {
 		if e.removed {
 			oldest = append(oldest, e)
 		}
-		return len(oldest) < t.removedCount-limit/2
+		return len(oldest) < excess
 	})
 
 	for _, e := range oldest {
@@ -423,10 +432,10 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	// Start a full read if the reader is new, or has missed pruned removals. Otherwise continue at the cursor.
-	// In both cases, balance first decides which pending refs are withheld.
+	// Before each read, balance decides which pending refs are withheld from the readers.
 	update = &treev1.HealthUpdate{}
-	if !cursor.started || t.prunedSeq > max(cursor.seq, cursor.startSeq) {
+	hasMissedRemovals := t.prunedSeq > max(cursor.seq, cursor.startSeq)
+	if !cursor.started || hasMissedRemovals {
 		t.balance(t.seq)
 		*cursor = Cursor{startSeq: t.seq, started: true}
 		update.Full = true
@@ -434,55 +443,73 @@ func (t *Table) Diff(cursor *Cursor) (update *treev1.HealthUpdate, more bool) {
 		t.balance(cursor.seq)
 	}
 
-	items := 0
+	entries, more := t.nextEntries(cursor)
+	if len(entries) == 0 && !update.Full {
+		return nil, false
+	}
+	for _, e := range entries {
+		t.appendTo(update, e)
+	}
+	if more {
+		update.Sites = append(update.Sites, t.standInReports(entries)...)
+	}
+	return update, more
+}
+
+// nextEntries returns as many entries after the cursor as fit into one update, and advances the cursor. more
+// reports that entries are left.
+func (t *Table) nextEntries(cursor *Cursor) (entries []*entry, more bool) {
 	size := 0
-	// awaitingSiteEntry has the sites for which this update removes refs, but does not include the site's
-	// entry.
-	awaitingSiteEntry := map[string]bool{}
 	t.bySeq.Ascend(&entry{seq: cursor.seq + 1}, func(e *entry) bool {
-		if items == t.maxItems || size > maxUpdateBytes {
+		if len(entries) == t.maxItems || size > maxUpdateBytes {
 			more = true
 			return false
 		}
 		cursor.seq = e.seq
 
-		isHidden := e.removed || e.withheld
-		if isHidden && e.seq <= cursor.startSeq {
-			return true // the reader began its full read after that, so it never had the entry
+		if e.isSentAsRemoval() && e.seq <= cursor.startSeq {
+			return true // the reader began its full read after the removal, so it never had the entry
 		}
-
-		switch {
-		case e.kind == siteEntry:
-			delete(awaitingSiteEntry, e.name)
-		case isHidden:
-			awaitingSiteEntry[e.name] = true
-		}
-		items++
+		entries = append(entries, e)
 		if e.msg != nil {
 			size += proto.Size(e.msg)
 		}
-		t.appendTo(update, e)
 		return true
 	})
+	return entries, more
+}
 
-	for site := range awaitingSiteEntry {
-		// A site's list may have "gaps", which leave out some pending refs. A ref that this update removes may
-		// then still be pending, and only the site's entry tells the reader where the gaps begin. If that entry
-		// comes in a later update, send a stand-in now that marks the whole list as a gap, from revision 1 on.
+// isSentAsRemoval reports whether readers must drop the entry.
+func (e *entry) isSentAsRemoval() bool { return e.removed || e.withheld }
+
+// standInReports returns the additional reports of sites that an update needs if it ends between the removal of
+// a site's refs and the site's own entry. entries are the entries of that update.
+//
+// A site's list may have "gaps", which leave out some pending refs. A removed ref may then still be pending, and
+// only the site's entry tells the reader where the gaps begin. Until that entry arrives, the stand-in marks the
+// whole list as a gap, from revision 1 on.
+func (t *Table) standInReports(entries []*entry) (standIns []*treev1.SiteHealth) {
+	awaitsSiteEntry := map[string]bool{}
+	for _, e := range entries {
+		switch {
+		case e.kind == siteEntry:
+			delete(awaitsSiteEntry, e.name)
+		case e.isSentAsRemoval():
+			awaitsSiteEntry[e.name] = true
+		}
+	}
+
+	for site := range awaitsSiteEntry {
 		e := t.sites[site]
-		if !more || !e.hasMessage() {
+		if !e.hasMessage() {
 			continue
 		}
 		report := e.msg.(*treev1.SiteHealth)
 		if HasGaps(t.asReported(report)) {
-			update.Sites = append(update.Sites, withGapsFrom(t.maskIfCloned(report), 1))
+			standIns = append(standIns, withGapsFrom(t.maskIfCloned(report), 1))
 		}
 	}
-
-	if items == 0 && !update.Full {
-		return nil, false
-	}
-	return update, more
+	return standIns
 }
 
 // appendTo adds an entry to an update. A removed or withheld ref is sent as "settled", which makes the reader
@@ -500,7 +527,7 @@ func (t *Table) appendTo(update *treev1.HealthUpdate, e *entry) {
 			update.Sites = append(update.Sites, t.asReported(e.msg.(*treev1.SiteHealth)))
 		}
 	case pendingEntry:
-		if e.removed || e.withheld {
+		if e.isSentAsRemoval() {
 			repo, tag := splitRef(e.ref)
 			update.Settled = append(update.Settled, &treev1.SettledRef{Site: e.name, Repository: repo, Tag: tag})
 		} else {
@@ -663,7 +690,7 @@ func (t *Table) MarkUnreachable(group, site, reason string) (changed bool) {
 
 	e := t.ensureSite(site)
 	h := &treev1.SiteHealth{Site: site, Group: group}
-	if e.seq != 0 && !e.removed {
+	if e.hasMessage() {
 		h = proto.CloneOf(e.msg.(*treev1.SiteHealth))
 	}
 	h.State = Unreachable

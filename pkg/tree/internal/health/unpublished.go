@@ -13,6 +13,13 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
+// A registry of headquarters may have changes that the catalog lacks. This file sums them up in a
+// treev1.Unpublished message, so that other sites can explain why they do not have a tag. The message has:
+//
+//   - Refs: the unpublished refs, followed by the drifted refs.
+//   - Total: the number of unpublished refs, including those that did not fit. Drifted refs do not count.
+//   - Unread: the registries that may have pushes which nobody has seen yet.
+
 // IsUnpublished reports whether a pending ref at a site of headquarters is, or may be, a push or a deletion
 // that is not published yet.
 func IsUnpublished(p *treev1.PendingRef) bool {
@@ -39,82 +46,109 @@ func countUnpublished(refs []*treev1.PendingRef) (n uint64) {
 }
 
 // Unpublished returns what the registries of a group's own sites may have that the catalog lacks. It is called
-// at headquarters. The result has two limited lists. Refs has the refs that are unpublished or have drifted.
-// Unread has the registries that may have pushes which nobody has seen yet, for one of three reasons:
-//
-//   - The site's agent is unreachable (Silent).
-//   - The agent can't read its registry.
-//   - The registry sends no notifications (Polled), so pushes since the last sweep (Compared) are not known.
+// at headquarters.
 func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	out := &treev1.Unpublished{}
-	// coveredSites has the sites whose pushes another member sees, because the two share a registry.
-	var coveredSites []string
+	sites := t.sitesWithRegistry(group)
+	covered := coveredSites(sites)
+	var unread []*treev1.UnreadRegistry
+	var refs []*treev1.PendingRef
+	for name, h := range sites {
+		registry := asUnreadRegistry(name, h)
+		if registry != nil && !covered[name] {
+			unread = append(unread, registry)
+		}
+
+		// If the site can't read its registry at all, the site that covers it has more accurate refs.
+		cannotRead := registry != nil && !registry.Polled
+		if cannotRead && covered[name] {
+			continue
+		}
+		refs = append(refs, t.unpublishedAndDriftedRefs(name)...)
+	}
+
+	return &treev1.Unpublished{
+		Total:  countUnpublished(refs),
+		Refs:   limitAndSummarize(refs),
+		Unread: limitUnread(unread),
+	}
+}
+
+// sitesWithRegistry returns the health of a group's own sites, by name. It leaves out the witnesses.
+func (t *Table) sitesWithRegistry(group string) map[string]*treev1.SiteHealth {
+	sites := map[string]*treev1.SiteHealth{}
 	for name, e := range t.sites {
-		if e.removed || e.msg.(*treev1.SiteHealth).GetGroup() != group {
+		if e.removed {
 			continue
 		}
-
 		h := e.msg.(*treev1.SiteHealth)
-		switch {
-		case h.GetRegistryType() == Witness:
+		if h.GetGroup() == group && h.GetRegistryType() != Witness {
+			sites[name] = h
+		}
+	}
+	return sites
+}
+
+// coveredSites returns the sites that share their registry with another site that sees every push to it.
+func coveredSites(sites map[string]*treev1.SiteHealth) map[string]bool {
+	covered := map[string]bool{}
+	for name, h := range sites {
+		seesEveryPush := asUnreadRegistry(name, h) == nil
+		if !seesEveryPush {
 			continue
-		case h.GetState() == Unreachable:
-			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
-				Site:   name,
-				Since:  h.GetLastContact(),
-				Silent: true,
-			})
-		case h.GetRegistryFailingSince() != nil:
-			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
-				Site:  name,
-				Since: h.GetRegistryFailingSince(),
-			})
-		case h.GetCompared() != nil:
-			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
-				Site:   name,
-				Since:  h.GetCompared(),
-				Polled: true,
-			})
-		default: // the site sees every push to its registry
-			coveredSites = append(coveredSites, h.GetSharesRegistryWith()...)
 		}
-
-		for _, e := range t.pending[name] {
-			if e.removed {
-				continue
-			}
-			if p := e.msg.(*treev1.PendingRef); IsUnpublished(p) || isDrifted(p) {
-				out.Refs = append(out.Refs, p)
-			}
+		for _, other := range h.GetSharesRegistryWith() {
+			covered[other] = true
 		}
 	}
+	return covered
+}
 
-	// A covered site does not count as unread. If it is silent or can't read the shared registry, also drop
-	// its refs, because the other member's report is more accurate.
-	isCovered := func(r *treev1.UnreadRegistry) bool { return slices.Contains(coveredSites, r.GetSite()) }
-	for _, r := range out.Unread {
-		if isCovered(r) && !r.GetPolled() {
-			isOfSite := func(p *treev1.PendingRef) bool { return p.GetSite() == r.GetSite() }
-			out.Refs = slices.DeleteFunc(out.Refs, isOfSite)
+// asUnreadRegistry describes why a site may have missed pushes to its registry, and since when. It returns nil if
+// the site sees every push.
+func asUnreadRegistry(site string, h *treev1.SiteHealth) *treev1.UnreadRegistry {
+	if h.GetState() == Unreachable {
+		return &treev1.UnreadRegistry{Site: site, Since: h.GetLastContact(), Silent: true}
+	}
+	if failingSince := h.GetRegistryFailingSince(); failingSince != nil {
+		return &treev1.UnreadRegistry{Site: site, Since: failingSince}
+	}
+	// A site reports the time of its last sweep (Compared) only if its registry sends no notifications. The pushes
+	// since that sweep are then not known.
+	if lastSweep := h.GetCompared(); lastSweep != nil {
+		return &treev1.UnreadRegistry{Site: site, Since: lastSweep, Polled: true}
+	}
+	return nil
+}
+
+// unpublishedAndDriftedRefs returns the pending refs of a site that are unpublished or have drifted.
+func (t *Table) unpublishedAndDriftedRefs(site string) (refs []*treev1.PendingRef) {
+	for _, e := range t.pending[site] {
+		if e.removed {
+			continue
+		}
+		if p := e.msg.(*treev1.PendingRef); IsUnpublished(p) || isDrifted(p) {
+			refs = append(refs, p)
 		}
 	}
-	out.Unread = slices.DeleteFunc(out.Unread, isCovered)
+	return refs
+}
 
-	slices.SortFunc(out.Unread, func(x, y *treev1.UnreadRegistry) int {
-		return strings.Compare(x.GetSite(), y.GetSite())
-	})
-	out.Unread = out.Unread[:min(len(out.Unread), maxUnread)]
+// limitUnread sorts registries by site, and returns the first maxUnread.
+func limitUnread(unread []*treev1.UnreadRegistry) []*treev1.UnreadRegistry {
+	slices.SortFunc(unread, func(x, y *treev1.UnreadRegistry) int { return strings.Compare(x.GetSite(), y.GetSite()) })
+	return unread[:min(len(unread), maxUnread)]
+}
 
-	out.Total = countUnpublished(out.Refs)
-	slices.SortFunc(out.Refs, compareUnpublished)
-	out.Refs = out.Refs[:min(len(out.Refs), maxUnpublished)]
-	for i, p := range out.Refs {
-		out.Refs[i] = summarize(p)
+// limitAndSummarize sorts refs, and returns summaries of the first maxUnpublished.
+func limitAndSummarize(refs []*treev1.PendingRef) (summaries []*treev1.PendingRef) {
+	slices.SortFunc(refs, compareUnpublished)
+	for _, p := range refs[:min(len(refs), maxUnpublished)] {
+		summaries = append(summaries, summarize(p))
 	}
-	return out
+	return summaries
 }
 
 // compareUnpublished orders the refs that will be published before the refs that have drifted. Within each

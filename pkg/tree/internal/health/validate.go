@@ -45,8 +45,9 @@ func checkUpdate(update *treev1.HealthUpdate) error {
 // checkGroup validates the health of a group, and shortens its texts.
 func checkGroup(g *treev1.GroupHealth) error {
 	hasValidTexts := message.ValidText(g.GetGroup(), g.GetParent(), g.GetRoot(), g.GetState(), g.GetCarrier())
-	topGroup := strings.SplitN(g.GetGroup(), "/", 2)[0]
-	if g == nil || !hasValidTexts || !grouppath.Within(g.GetGroup(), topGroup) {
+	topGroup, _, _ := strings.Cut(g.GetGroup(), "/")
+	hasValidPath := grouppath.Within(g.GetGroup(), topGroup)
+	if g == nil || !hasValidTexts || !hasValidPath {
 		return message.Errorf("health of group %.80q", g.GetGroup())
 	}
 	// A scope is a set of repository patterns. Demand is the scope to which the group and those below it
@@ -61,9 +62,7 @@ func checkGroup(g *treev1.GroupHealth) error {
 		return message.Errorf("subscribe.tags of group %s has %d bytes", g.GetGroup(), size)
 	}
 
-	if len(g.GetReason()) > message.MaxReason {
-		g.Reason = message.Shorten(g.GetReason())
-	}
+	shortenText(&g.Reason)
 	shortenConditions(&g.Troubles)
 	return nil
 }
@@ -81,12 +80,8 @@ func checkSite(h *treev1.SiteHealth) error {
 		return message.Errorf("received scope of site %s: %v", h.GetSite(), err)
 	}
 
-	if len(h.GetReason()) > message.MaxReason {
-		h.Reason = message.Shorten(h.GetReason())
-	}
-	if len(h.GetWebhookRefusal()) > message.MaxReason {
-		h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
-	}
+	shortenText(&h.Reason)
+	shortenText(&h.WebhookRefusal)
 	dropLongSentence(&h.ReasonSentence)
 	shortenCondition(h.GetTrouble())
 	shortenCondition(h.GetDown())
@@ -101,9 +96,7 @@ func checkPendingRef(p *treev1.PendingRef) error {
 	if p == nil || p.GetSite() == "" || !hasValidTexts {
 		return message.Errorf("pending ref of site %.80q", p.GetSite())
 	}
-	if len(p.GetReason()) > message.MaxReason {
-		p.Reason = message.Shorten(p.GetReason())
-	}
+	shortenText(&p.Reason)
 
 	condition := p.GetTrouble()
 	hasValidDetails := message.ValidText(condition.GetCause(), condition.GetExactCause(), condition.GetCode(),
@@ -124,19 +117,24 @@ func checkPendingRef(p *treev1.PendingRef) error {
 	return nil
 }
 
+// shortenText shortens *text if it is too long. A short text causes no write, since the message may be shared.
+func shortenText(text *string) {
+	if len(*text) > message.MaxReason {
+		*text = message.Shorten(*text)
+	}
+}
+
 // shortenCondition shortens the texts of a condition, which may be nil. Trouble is the released name of a
-// condition, and Mend is the text that says how to fix it. It does not write to texts that are short enough,
-// since the message may be shared.
+// condition, and Mend is the text that says how to fix it.
 func shortenCondition(t *treev1.Trouble) {
 	if t == nil {
 		return
 	}
 
-	for _, s := range []*string{&t.Summary, &t.Mend, &t.Message, &t.Error} {
-		if len(*s) > message.MaxReason {
-			*s = message.Shorten(*s)
-		}
-	}
+	shortenText(&t.Summary)
+	shortenText(&t.Mend)
+	shortenText(&t.Message)
+	shortenText(&t.Error)
 	dropLongSentence(&t.SummarySentence)
 	dropLongSentence(&t.MendSentence)
 }
@@ -204,17 +202,7 @@ func dropInvalidLists(report *treev1.SiteHealth) {
 		report.Authorities = nil
 	}
 
-	projects := report.GetProjects()
-	if !message.ValidText(projects.GetPublic()...) || !message.ValidText(projects.GetPrivate()...) {
-		report.Projects = nil
-	}
-	for _, s := range report.GetProjects().GetSettings() {
-		texts := slices.AppendSeq([]string{s.GetKind(), s.GetProject()}, maps.Keys(s.GetChecksums()))
-		if !message.ValidText(texts...) {
-			report.Projects.Settings = nil
-		}
-	}
-
+	dropInvalidProjectLists(report)
 	dropInvalidPullLists(report)
 	if !isValidList(report.GetPlatforms()) {
 		report.Platforms = nil
@@ -229,12 +217,30 @@ func dropInvalidLists(report *treev1.SiteHealth) {
 	}
 }
 
+// dropInvalidProjectLists is the part of dropInvalidLists for the projects of the site's registry.
+func dropInvalidProjectLists(report *treev1.SiteHealth) {
+	projects := report.GetProjects()
+	if !message.ValidText(projects.GetPublic()...) || !message.ValidText(projects.GetPrivate()...) {
+		report.Projects = nil
+		return
+	}
+
+	for _, s := range projects.GetSettings() {
+		texts := slices.AppendSeq([]string{s.GetKind(), s.GetProject()}, maps.Keys(s.GetChecksums()))
+		if !message.ValidText(texts...) {
+			projects.Settings = nil
+			return
+		}
+	}
+}
+
 // dropInvalidPullLists is the part of dropInvalidLists for the state of pulls.
 func dropInvalidPullLists(report *treev1.SiteHealth) {
 	isInvalidPattern := func(p string) bool { return pattern.CheckSyntax(p) != nil }
 	login := report.GetPull().GetLogin()
 	if !message.ValidText(login...) || slices.ContainsFunc(login, isInvalidPattern) {
 		report.Pull = nil
+		return
 	}
 
 	isInvalidRobot := func(r *treev1.RobotDifference) bool {
