@@ -35,26 +35,29 @@ func (r *Registry) CacheManifest(ctx context.Context, repo, digest string) (regi
 	return m, r.Store.PutManifests(store.Manifest(m))
 }
 
-// HoldInRepository puts a hold on an image in the image's own repository, from which clients pull it. It
-// reports whether the image is held, which is false if the repository does not have it. It copies nothing into
-// the repository, so it can't reveal a staged image that is kept only in fanout's private repository.
+// HoldInRepository puts a hold, a tag that protects an image from garbage collection, into the image's own
+// repository. It reports whether the image is held, which is false if the repository does not have it. It copies
+// nothing into the repository, so it can't reveal a staged image that is kept only in fanout's private repository.
 func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (bool, error) {
-	isTagged, err := r.Contains(ctx, repo, HoldTag(digest))
+	location := repo // the repository that gets the hold's tag
+
+	// A hold consists of a tag in the registry, and a record in the agent's store.
+	isTagged, err := r.Contains(ctx, location, HoldTag(digest))
 	if err != nil {
 		return false, err
 	}
-	isRecorded, err := r.HasHoldIn(repo, repo, digest)
+	wasRecorded, err := r.HasHoldIn(location, repo, digest)
 	if err != nil {
 		return isTagged, err
 	}
 
-	if isTagged && isRecorded {
+	if isTagged && wasRecorded {
 		return true, nil
 	}
 	if isTagged {
 		// A member that shares the registry has put the tag, or this agent did before it lost its data. So
-		// only the record is missing.
-		return true, r.BeginHold(repo, repo, digest)
+		// only the record is missing, which BeginHold writes.
+		return true, r.BeginHold(location, repo, digest)
 	}
 
 	if present, err := r.Contains(ctx, repo, digest); !present {
@@ -65,11 +68,14 @@ func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (b
 		return false, ignoreNotFound(err)
 	}
 
-	// repo is both the location of the hold and the image's repository.
-	err = r.TagHold(ctx, repo, repo, digest, m)
-	if err != nil && !isRecorded && !IsTemporary(err) {
-		// Remove the record that TagHold has made. A delivery must not rely on a hold that the registry has refused.
-		err = errors.Join(err, r.NoteLostHold(repo, repo, digest))
+	err = r.TagHold(ctx, location, repo, digest, m)
+	if err == nil {
+		return true, nil
 	}
-	return err == nil, err
+	if wasRecorded || IsTemporary(err) {
+		return false, err
+	}
+	// The registry has refused the tag, but TagHold has already made a new record. Remove it, since a delivery
+	// must not rely on this hold.
+	return false, errors.Join(err, r.NoteLostHold(location, repo, digest))
 }

@@ -21,7 +21,10 @@ import (
 // also does nothing for the embedded registry, whose garbage collection asks the agent which blobs are needed.
 func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map[string]int64) error {
 	const location = registry.HeldRepository
-	if r.Embedded != nil || r.LocationOf(repo, digest) == location {
+	if r.Embedded != nil {
+		return nil
+	}
+	if isHeld := r.LocationOf(repo, digest) == location; isHeld {
 		return nil
 	}
 	if allowed, err := r.allowsPrivate(ctx); !allowed {
@@ -35,20 +38,30 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 	if err != nil || len(mounted) == 0 {
 		return err
 	}
+	return r.putBlobList(ctx, repo, digest, mounted)
+}
 
+// putBlobList points the tag of an image's private hold to a list of the mounted blobs, and deletes the list
+// that it replaces.
+func (r *Registry) putBlobList(ctx context.Context, repo, digest string, mounted map[string]int64) error {
+	const location = registry.HeldRepository
+
+	// A Releaser, which deletes private holds, takes the same lock. putCount tells it that its list of tags is
+	// out of date.
 	if err := r.private.tagLock.Lock(ctx); err != nil {
 		return err
 	}
 	defer r.private.tagLock.Unlock()
-	// This tells a Releaser that its list of tags is out of date.
 	r.private.putCount++
 
-	// Leave the tag alone if it already points to the image itself or to the same list.
 	hold := HoldRef(location, repo, digest)
 	list := ownManifest(mounted, "io.fanout.hold", hold.Tag)
 	previous, err := r.Observe(ctx, hold)
-	if err != nil || previous == digest || previous == list.Digest {
+	if err != nil {
 		return err
+	}
+	if previous == digest || previous == list.Digest {
+		return nil // the tag already points to the image itself, or to the same list
 	}
 
 	if err := r.PutOwnManifest(ctx, location, hold.Tag, list); err != nil {
@@ -66,13 +79,7 @@ func (r *Registry) HoldBlobs(ctx context.Context, repo, digest string, blobs map
 func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[string]int64) (map[string]int64, error) {
 	mounted := map[string]int64{}
 	for digest, size := range blobs {
-		_, err := r.StatBlob(ctx, registry.HeldRepository, digest)
-		isInRepo, _ := r.Store.HasBlob(repo, digest)
-		needsMount := err != nil && !IsTemporary(err)
-		if isInRepo && needsMount {
-			err = r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
-		}
-
+		err := r.ensureMounted(ctx, repo, digest, size)
 		switch {
 		case err == nil:
 			mounted[digest] = size
@@ -85,16 +92,33 @@ func (r *Registry) mountPresent(ctx context.Context, repo string, blobs map[stri
 	return mounted, nil
 }
 
+// ensureMounted mounts a blob from repo into registry.HeldRepository, unless it is there already. It returns nil
+// only if that repository has the blob afterwards.
+func (r *Registry) ensureMounted(ctx context.Context, repo, digest string, size int64) error {
+	_, statErr := r.StatBlob(ctx, registry.HeldRepository, digest)
+	isInRepo, _ := r.Store.HasBlob(repo, digest)
+	switch {
+	case statErr == nil:
+		return nil
+	case IsTemporary(statErr), !isInRepo:
+		return statErr
+	}
+	return r.mount(ctx, repo, registry.HeldRepository, &registry.Descriptor{Digest: digest, Size: size})
+}
+
 // deleteBlobList deletes the blob list that HoldBlobs has put for an image, if the tag of the private hold
 // points to such a list.
 func (r *Registry) deleteBlobList(ctx context.Context, repo, digest string) error {
-	// If the private hold of the whole image has been put, its tag points to no list.
-	if r.LocationOf(repo, digest) != repo {
-		return nil
+	if r.isHeldPrivately(repo, digest) {
+		return nil // the hold of the whole image has been put, so its tag points to no list
 	}
-	list, err := r.Observe(ctx, HoldRef(registry.HeldRepository, repo, digest))
-	if err != nil || list == "" || list == digest {
+
+	tagged, err := r.Observe(ctx, HoldRef(registry.HeldRepository, repo, digest))
+	if err != nil {
 		return err
 	}
-	return r.DeleteManifest(ctx, registry.HeldRepository, list)
+	if tagged == "" || tagged == digest {
+		return nil // the tag is missing, or points to the image itself
+	}
+	return r.DeleteManifest(ctx, registry.HeldRepository, tagged)
 }

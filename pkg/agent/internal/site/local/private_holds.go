@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+
 	"sync"
 	"time"
 
@@ -18,8 +18,8 @@ import (
 // That keeps an image out of its own repository, from which clients pull, for example while it is staged for a
 // rollout.
 //
-// The location of a hold is the repository that has its tag, so location == repo means that it is not private.
-// There are two degrees of privacy, which matter if the registry refuses private holds:
+// The location of a hold is the repository that has its tag. There are two degrees of privacy, which matter if
+// the registry refuses private holds:
 //
 //   - The hold should be private (Registry.WantsPrivate): it falls back to the image's own repository.
 //   - The image must stay private (Registry.NeedsPrivate): its delivery fails with a *causes.PrivateError.
@@ -49,9 +49,16 @@ type privateHolds struct {
 	refusal error
 	// checkedAt is the time at which refusal was last set.
 	checkedAt time.Time
-	// overQuota has the errors of the holds that the registry's quota has refused. The key is the repository and
-	// the digest.
-	overQuota map[[2]string]error
+	// overQuota has the errors of the holds that the registry's quota has refused.
+	overQuota map[imageKey]error
+}
+
+// imageKey identifies an image in its own repository.
+type imageKey struct{ repo, digest string }
+
+// isHeldPrivately reports whether the store records that the private hold of an image has been put.
+func (r *Registry) isHeldPrivately(repo, digest string) bool {
+	return isPrivateLocation(r.LocationOf(repo, digest), repo)
 }
 
 // LocationFor returns the repository in which the hold of an image should be put. That is
@@ -109,15 +116,15 @@ func IsPrivateUnsupported(err error) bool {
 // once. If the registry still refuses, the error is a *causes.PrivateError.
 func (r *Registry) LocationAhead(ctx context.Context, repo, digest string) (string, error) {
 	location, err := r.LocationFor(ctx, repo, digest)
-	if err != nil || location != repo {
+	if err != nil || isPrivateLocation(location, repo) {
 		return location, err
 	}
 
 	if needs, err := r.mustStayPrivate(ctx, repo, digest); !needs || err != nil {
 		return repo, err
 	}
-	if r.LocationOf(repo, digest) != repo {
-		return registry.HeldRepository, nil // the private hold already exists
+	if r.isHeldPrivately(repo, digest) {
+		return registry.HeldRepository, nil
 	}
 
 	err = r.tryMount(ctx)
@@ -151,22 +158,23 @@ func (r *Registry) mustStayPrivate(ctx context.Context, repo, digest string) (bo
 	return !isInRepo, nil
 }
 
-// ShouldFallBack handles the error of a delivery to a private hold. fallBack is true if the caller should put the hold
-// in the image's own repository instead. That is the case if err is a refusal of private holds, and the image does not
-// have to stay private. ShouldFallBack also remembers such a refusal: see recordIfRefusal.
-//
-// toReport is the error that the caller should report if fallBack is false. Otherwise the caller ignores it.
+// ShouldFallBack handles the error of a delivery to a private hold. It returns true if the caller should put the
+// hold in the image's own repository instead. Otherwise the caller should fail with toReport. ShouldFallBack also
+// remembers if the registry has refused private holds: see recordIfRefusal.
 func (r *Registry) ShouldFallBack(ctx context.Context, repo, digest string, err error) (fallBack bool, toReport error) {
 	if errors.As(err, new(*causes.PrivateError)) {
-		return false, err
+		return false, err // the image is already known to need a private hold
 	}
-	isRefusal := r.recordIfRefusal(repo, digest, err)
-	if !isRefusal {
+	if isRefusal := r.recordIfRefusal(repo, digest, err); !isRefusal {
 		return false, err
 	}
 
+	toReport = &causes.PrivateError{Err: err}
 	mustStayPrivate, checkErr := r.mustStayPrivate(ctx, repo, digest)
-	return !mustStayPrivate && checkErr == nil, &causes.PrivateError{Err: err}
+	if checkErr != nil {
+		return false, toReport // in doubt, the image stays private
+	}
+	return !mustStayPrivate, toReport
 }
 
 // OverQuota returns the error with which the registry's quota has refused a private hold that is still wanted, or
@@ -177,22 +185,25 @@ func (r *Registry) OverQuota() (refusal error) {
 	r.private.mu.Lock()
 	defer r.private.mu.Unlock()
 
-	// Forget the refusals that no longer matter, and keep any of the others as the result.
-	maps.DeleteFunc(r.private.overQuota, func(image [2]string, err error) bool {
-		repo := image[0]
-		digest := image[1]
-		isHeldInRepo, _ := r.HasHoldIn(repo, repo, digest)
-		needsPrivate, _ := r.NeedsPrivate(repo, digest)
-
-		isHeldPrivately := r.LocationOf(repo, digest) != repo
-		isStillWanted := isHeldInRepo || needsPrivate
-		if isHeldPrivately || !isStillWanted {
-			return true
+	for image, err := range r.private.overQuota {
+		if r.awaitsPrivateHold(image.repo, image.digest) {
+			refusal = err // any one of them is enough
+		} else {
+			delete(r.private.overQuota, image)
 		}
-		refusal = err
-		return false
-	})
+	}
 	return refusal
+}
+
+// awaitsPrivateHold reports whether an image whose private hold was refused still lacks it, and still wants it.
+// It wants it while it must stay private, or while the hold in its own repository stands in for it.
+func (r *Registry) awaitsPrivateHold(repo, digest string) bool {
+	isHeldInRepo, _ := r.HasHoldIn(repo /* location */, repo, digest)
+	needsPrivate, _ := r.NeedsPrivate(repo, digest)
+	if r.isHeldPrivately(repo, digest) {
+		return false
+	}
+	return isHeldInRepo || needsPrivate
 }
 
 // TryPrivateHolds tests whether the registry allows private holds now, and returns an error if it does not. It
@@ -244,14 +255,8 @@ const maxOverQuota = 1000
 // recordIfRefusal remembers the error of a private hold if it means that the registry refuses private holds.
 // For privateCheckTTL, the agent then attempts private holds only for images that must stay private.
 func (r *Registry) recordIfRefusal(repo, digest string, err error) (wasRefused bool) {
-	var registryErr *registry.Error
-	if !errors.As(err, &registryErr) || registryErr.Repository != registry.HeldRepository || IsTemporary(registryErr) {
-		return false
-	}
-	isRefusal := errors.Is(registryErr, registry.ErrDenied) ||
-		errors.Is(registryErr, registry.ErrUnauthorized) ||
-		errors.Is(registryErr, registry.ErrNoRepository)
-	if !isRefusal {
+	registryErr, ok := errors.AsType[*registry.Error](err)
+	if !ok || !refusesPrivateHolds(registryErr) {
 		return false
 	}
 
@@ -260,11 +265,21 @@ func (r *Registry) recordIfRefusal(repo, digest string, err error) (wasRefused b
 		r.private.mu.Lock()
 		defer r.private.mu.Unlock()
 		if r.private.overQuota == nil || len(r.private.overQuota) >= maxOverQuota {
-			r.private.overQuota = map[[2]string]error{}
+			r.private.overQuota = map[imageKey]error{}
 		}
-		r.private.overQuota[[2]string{repo, digest}] = registryErr
+		r.private.overQuota[imageKey{repo: repo, digest: digest}] = registryErr
 	}
 	return true
+}
+
+// refusesPrivateHolds reports whether err is a lasting refusal of access to registry.HeldRepository.
+func refusesPrivateHolds(err *registry.Error) bool {
+	if err.Repository != registry.HeldRepository || IsTemporary(err) {
+		return false
+	}
+	return errors.Is(err, registry.ErrDenied) ||
+		errors.Is(err, registry.ErrUnauthorized) ||
+		errors.Is(err, registry.ErrNoRepository)
 }
 
 // holdPrivately copies an image from its repository to registry.HeldRepository, and puts the private hold on
@@ -277,14 +292,14 @@ func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (part
 		return parts, err
 	}
 
-	parts, err = r.copyImage(ctx, repo, location, digest)
+	parts, copyErr := r.copyImage(ctx, repo, location, digest)
 	// Record the hold again, even if the copy has failed. A purge may have removed the record in the meantime,
 	// and without a record nothing would find the content that was copied after that.
 	if err := r.BeginHold(location, repo, digest); err != nil {
 		return parts, err
 	}
-	if err != nil {
-		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, err)
+	if copyErr != nil {
+		return parts, fmt.Errorf("hold %s@%s: %w", repo, digest, copyErr)
 	}
 
 	m, err := r.manifestGetter(repo)(ctx, digest)
@@ -307,7 +322,7 @@ func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
 // registry has the complete private hold.
 func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (isComplete bool, _ error) {
 	location, err := r.LocationFor(ctx, repo, digest)
-	if err != nil || location == repo {
+	if err != nil || !isPrivateLocation(location, repo) {
 		return false, err
 	}
 
@@ -318,13 +333,13 @@ func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (isComplet
 
 	if state != holdVerified {
 		parts, err := r.holdPrivately(ctx, repo, digest)
-		if err == nil {
-			err = r.verifyParts(ctx, location, parts)
-		}
-		if err == nil {
-			err = r.setHoldState(location, repo, digest, holdVerified)
-		}
 		if err != nil {
+			return false, err
+		}
+		if err := r.verifyParts(ctx, location, parts); err != nil {
+			return false, err
+		}
+		if err := r.setHoldState(location, repo, digest, holdVerified); err != nil {
 			return false, err
 		}
 	}
@@ -341,7 +356,7 @@ func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (isComplet
 // image has no private hold. It is not an error if parts of the hold are missing.
 func (r *Registry) Restore(ctx context.Context, repo, digest string) error {
 	location := r.LocationOf(repo, digest)
-	if location == repo {
+	if !isPrivateLocation(location, repo) {
 		return nil
 	}
 
@@ -368,6 +383,7 @@ func (r *Registry) HasHolds(repo string) bool {
 // MayBeHeld reports whether the content that a request failed to find in repo may be in a private hold. That
 // requires that err means missing content, and that this site has private holds for repo.
 func (r *Registry) MayBeHeld(repo string, err error) bool {
+	// Some registries answer "unauthorized" for a repository that does not exist.
 	isMissing := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	return isMissing && r.HasPrivateHolds(repo)
 }

@@ -23,9 +23,13 @@ const attestationLayer = "application/vnd.in-toto+json"
 func (r *Registry) HasNoPullRules() bool { return r.Embedded != nil }
 
 // PullRulesMatter reports whether it would be a problem if a rule refused the pull of a ref. It is no problem
-// for cosign's tags: no client runs them, and nobody scans or signs an attestation or an SBOM.
+// for the tags under which cosign stores signatures, attestations and SBOMs: nobody runs, scans or signs those.
 func (r *Registry) PullRulesMatter(ref catalog.Ref) bool {
-	return !r.HasNoPullRules() && catalog.SignedDigest(ref.Tag) == ""
+	if r.HasNoPullRules() {
+		return false
+	}
+	isCosignTag := catalog.SignedDigest(ref.Tag) != ""
+	return !isCosignTag
 }
 
 // CheckPull checks that a client can pull the image of a ref, with all platforms that this site subscribes to.
@@ -58,7 +62,8 @@ func (r *Registry) CheckPlatforms(ctx context.Context, ref catalog.Ref, digest s
 	repo := ref.Repository
 	isAttestation := func(b *registry.Descriptor) bool { return b.GetMediaType() == attestationLayer }
 	checkChild := func(_ *registry.Descriptor, m registry.Manifest, parsed registry.Parsed) error {
-		if m.Digest == digest || slices.ContainsFunc(parsed.Blobs, isAttestation) {
+		isTop := m.Digest == digest
+		if isTop || slices.ContainsFunc(parsed.Blobs, isAttestation) {
 			return nil
 		}
 		return ignoreNotFound(r.Client.CheckPull(ctx, repo, m.Digest))
@@ -79,10 +84,12 @@ func (r *Registry) LookWithPlatforms(
 ) (digest string, refusal, err error) {
 	digest, refusal, err = r.Look(ctx, ref)
 	switch {
-	case err != nil || digest == "" || digest != want:
+	case err != nil:
 		return digest, nil, err
+	case digest == "" || digest != want:
+		return digest, nil, nil // the pull rules matter only for the wanted image
 	case refusal != nil:
-		return digest, refusal, nil
+		return digest, refusal, nil // a rule already refuses the top manifest
 	}
 
 	err = r.CheckPlatforms(ctx, ref, digest)
@@ -118,5 +125,9 @@ func (r *Registry) AwaitsScan(ctx context.Context, ref catalog.Ref, refusal erro
 		return false
 	}
 	digest, err := r.Observe(ctx, ref)
-	return err == nil && r.HandleRefusal(ctx, ref, digest, refusal).Waits
+	if err != nil {
+		return false
+	}
+	refused := r.HandleRefusal(ctx, ref, digest, refusal) // requests the missing scan
+	return refused.Waits
 }

@@ -76,17 +76,20 @@ func (r *Registry) Observe(ctx context.Context, ref catalog.Ref) (string, error)
 // refs whose pull rules don't matter: see PullRulesMatter.
 func (r *Registry) Look(ctx context.Context, ref catalog.Ref) (digest string, refusal, err error) {
 	descriptor, refusal, err := r.Client.Look(ctx, ref.Repository, ref.Tag)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", nil, ignoreNotFound(err)
-	case descriptor == nil && r.Headquarters:
-		// A rule hides the digest. Headquarters must not guess it, so the refusal is returned as the error.
-		return "", nil, refusal
-	case !r.PullRulesMatter(ref):
-		refusal = nil
 	}
 
-	if descriptor != nil {
+	isDigestHidden := descriptor == nil // a rule has refused the request
+	if isDigestHidden && r.Headquarters {
+		// Headquarters must not guess the digest, so the refusal is returned as the error.
+		return "", nil, refusal
+	}
+
+	if !r.PullRulesMatter(ref) {
+		refusal = nil
+	}
+	if !isDigestHidden {
 		return descriptor.GetDigest(), refusal, nil
 	}
 

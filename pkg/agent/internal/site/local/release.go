@@ -53,10 +53,10 @@ func (r *Releaser) Release(ctx context.Context, repo, digest string) (errs error
 // because Harbor's replication would copy the hold to other registries.
 func (r *Releaser) ReleaseIn(ctx context.Context, location, repo, digest string) error {
 	ctx = registry.ForCleanup(ctx)
-	if location == repo {
-		return r.releaseInRepository(ctx, repo, digest)
+	if isPrivateLocation(location, repo) {
+		return r.releasePrivate(ctx, repo, digest)
 	}
-	return r.releasePrivate(ctx, repo, digest)
+	return r.releaseInRepository(ctx, repo, digest)
 }
 
 // releasePrivate removes a private hold. No retention rule cleans up registry.HeldRepository, so it also
@@ -110,22 +110,12 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 	manifestsByTag := map[string][]string{}
 	holdCounts := map[string]int{}
 	for tag := range listed {
-		// A tag's name contains the digest that it holds, so its manifests never change. Reuse those of an
-		// earlier listing.
-		manifestsByTag[tag] = r.manifestsByTag[tag]
-		if held := HeldDigest(tag); held != "" && manifestsByTag[tag] == nil {
-			top := &registry.Descriptor{Digest: held}
-			closure, err := r.Platforms.Survey(ctx, r.manifestGetter(registry.HeldRepository), top)
-			if IsTemporary(err) {
-				return err
-			}
-			manifestsByTag[tag] = []string{held}
-			for _, m := range closure.Manifests {
-				manifestsByTag[tag] = append(manifestsByTag[tag], m.Digest)
-			}
+		manifests, err := r.manifestsHeldBy(ctx, tag)
+		if err != nil {
+			return err
 		}
-
-		for _, d := range manifestsByTag[tag] {
+		manifestsByTag[tag] = manifests
+		for _, d := range manifests {
 			holdCounts[d]++
 		}
 	}
@@ -135,6 +125,32 @@ func (r *Releaser) refreshTags(ctx context.Context) error {
 	r.putCountAtListing = r.private.putCount
 	r.listedAt = time.Now()
 	return nil
+}
+
+// manifestsHeldBy returns the digests of the manifests that a tag of registry.HeldRepository holds. It returns
+// none if the tag is not a hold.
+func (r *Releaser) manifestsHeldBy(ctx context.Context, tag string) ([]string, error) {
+	// A tag's name contains the digest that it holds, so the result of an earlier listing is still right.
+	if known := r.manifestsByTag[tag]; known != nil {
+		return known, nil
+	}
+	held := HeldDigest(tag)
+	if held == "" {
+		return nil, nil
+	}
+
+	top := &registry.Descriptor{Digest: held}
+	closure, err := r.Platforms.Survey(ctx, r.manifestGetter(registry.HeldRepository), top)
+	if IsTemporary(err) {
+		return nil, err
+	}
+
+	// After any other error the closure may be empty. The tag holds its top manifest even then.
+	manifests := []string{held}
+	for _, m := range closure.Manifests {
+		manifests = append(manifests, m.Digest)
+	}
+	return manifests, nil
 }
 
 // deleteUnheld deletes the manifests of an image and of its referrers from registry.HeldRepository, except for
@@ -149,23 +165,7 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 		return err
 	}
 
-	// A manifest stays if a hold needs it. A referrer, such as a signature, also stays if its subject stays.
-	// Subjects are listed before their referrers, so one pass is enough. A manifest that can't be read counts as
-	// having no subject.
-	var unheld []string
-	stays := map[string]bool{}
-	getManifest := r.manifestGetter(location)
-	for _, manifestDigest := range parts.manifests {
-		m, _ := getManifest(ctx, manifestDigest)
-		parsed, _ := registry.ParseManifest(m)
-		subject := parsed.Subject.GetDigest()
-
-		subjectStays := r.holdCounts[subject] > 0 || stays[subject]
-		stays[manifestDigest] = r.holdCounts[manifestDigest] > 0 || subjectStays
-		if !stays[manifestDigest] {
-			unheld = append(unheld, manifestDigest)
-		}
-	}
+	unheld := r.unheldAmong(ctx, parts.manifests)
 
 	// Delete in reverse order: referrers before their subjects, and parents before their children.
 	for _, manifestDigest := range slices.Backward(unheld) {
@@ -178,10 +178,32 @@ func (r *Releaser) deleteUnheld(ctx context.Context, digest string) error {
 	}
 
 	// Remove the deleted manifests and the image's blobs from the store's record of the repository's content.
+	toForget := unheld
 	for _, blob := range parts.blobs {
-		unheld = append(unheld, blob.GetDigest())
+		toForget = append(toForget, blob.GetDigest())
 	}
-	return r.Store.ForgetAll(r.Store.Name(location), unheld...)
+	return r.Store.ForgetAll(r.Store.Name(location), toForget...)
+}
+
+// unheldAmong returns those of the given manifests that need not stay in registry.HeldRepository. A manifest
+// stays if a hold needs it. A referrer, such as a signature, also stays if its subject stays. So manifests must
+// list each subject before its referrers.
+func (r *Releaser) unheldAmong(ctx context.Context, manifests []string) (unheld []string) {
+	stays := map[string]bool{}
+	getManifest := r.manifestGetter(registry.HeldRepository)
+	for _, digest := range manifests {
+		// A manifest that can't be read counts as having no subject.
+		m, _ := getManifest(ctx, digest)
+		parsed, _ := registry.ParseManifest(m)
+		subject := parsed.Subject.GetDigest()
+
+		subjectStays := r.holdCounts[subject] > 0 || stays[subject]
+		stays[digest] = r.holdCounts[digest] > 0 || subjectStays
+		if !stays[digest] {
+			unheld = append(unheld, digest)
+		}
+	}
+	return unheld
 }
 
 // deleteReferrerList deletes the list of a manifest's referrers from registry.HeldRepository. Only registries without

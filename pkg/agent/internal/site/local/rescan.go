@@ -28,35 +28,41 @@ const (
 type rescans struct {
 	mu sync.Mutex
 	// putTimes has the time of each recent put, by "repository@digest".
-	putTimes map[string]time.Time
+	putTimes recentTimes
 	// safeProjects has, by project, the time at which its rules were found not to refuse an image after a put.
-	safeProjects map[string]time.Time
+	safeProjects recentTimes
 }
 
 // PutManifest puts a manifest by its digest or under a tag, and records the time for AwaitRescan.
 func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m registry.Manifest) error {
-	ended := r.notePut(repo, m.Digest)
-	defer ended()
+	r.notePut(repo, m.Digest)
+	defer r.notePut(repo, m.Digest)
 	return r.Client.PutManifest(ctx, repo, reference, m)
 }
 
 // MoveTag is like PutManifest. Use it if the caller has just seen that the tag does not point to the manifest.
 func (r *Registry) MoveTag(ctx context.Context, repo, tag string, m registry.Manifest) error {
-	ended := r.notePut(repo, m.Digest)
-	defer ended()
+	r.notePut(repo, m.Digest)
+	defer r.notePut(repo, m.Digest)
 	return registry.MoveTag(ctx, r.Client, repo, tag, m)
 }
 
-// notePut records the start of a put, and returns a function that records its end. The start matters because
-// another worker may see the tag before the response to the put arrives.
-func (r *Registry) notePut(repo, digest string) (ended func()) {
-	note := func() {
-		if !r.HasNoPullRules() {
-			r.rescans.note(&r.rescans.putTimes, repo+"@"+digest, maxScanDelay)
-		}
+// notePut records the current time as that of a put. It is called both before and after the request, because
+// another worker may see the tag before the response arrives.
+func (r *Registry) notePut(repo, digest string) {
+	if r.HasNoPullRules() {
+		return
 	}
-	note()
-	return note
+	r.rescans.mu.Lock()
+	defer r.rescans.mu.Unlock()
+	r.rescans.putTimes.note(repo+"@"+digest, maxScanDelay)
+}
+
+// noteSafeProject records that the rules of a project don't refuse an image after a put.
+func (r *Registry) noteSafeProject(project string) {
+	r.rescans.mu.Lock()
+	defer r.rescans.mu.Unlock()
+	r.rescans.safeProjects.note(project, pullRulesTTL)
 }
 
 // AwaitRescan waits until Harbor has had time to start the scan of a recently put image. If it has waited, the caller
@@ -65,11 +71,15 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) (hasWai
 	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
 
 	r.rescans.mu.Lock()
-	putAt := r.rescans.putTimes[repo+"@"+digest]
-	foundSafeAt := r.rescans.safeProjects[project]
+	putAt := r.rescans.putTimes.byKey[repo+"@"+digest]
+	foundSafeAt := r.rescans.safeProjects.byKey[project]
 	r.rescans.mu.Unlock()
-	if time.Since(putAt) >= maxScanDelay || time.Since(foundSafeAt) < pullRulesTTL {
-		return false
+
+	if time.Since(putAt) >= maxScanDelay {
+		return false // there was no recent put
+	}
+	if time.Since(foundSafeAt) < pullRulesTTL {
+		return false // the project is known to be safe
 	}
 
 	// Skip the wait if the project does not refuse images after a put. If the rules can't be read just now,
@@ -77,7 +87,7 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) (hasWai
 	rules, err := r.PullRules(ctx, repo)
 	refusesAfterPut := rules.Scanned && rules.ScanOnPush
 	if !refusesAfterPut && !IsTemporary(err) {
-		r.rescans.note(&r.rescans.safeProjects, project, pullRulesTTL)
+		r.noteSafeProject(project)
 		return false
 	}
 
@@ -85,17 +95,18 @@ func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) (hasWai
 	return true
 }
 
-// note stores the current time under a key in one of the two maps of s. It also removes the entries of that
-// map that are older than keep.
-func (s *rescans) note(times *map[string]time.Time, key string, keep time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// recentTimes has the time at which each key was last noted. The zero value is ready to use.
+type recentTimes struct {
+	byKey map[string]time.Time
+}
 
-	if *times == nil {
-		*times = map[string]time.Time{}
+// note stores the current time under a key. It also removes the entries that are older than keep.
+func (t *recentTimes) note(key string, keep time.Duration) {
+	if t.byKey == nil {
+		t.byKey = map[string]time.Time{}
 	}
 
 	now := time.Now()
-	maps.DeleteFunc(*times, func(_ string, at time.Time) bool { return now.Sub(at) >= keep })
-	(*times)[key] = now
+	maps.DeleteFunc(t.byKey, func(_ string, at time.Time) bool { return now.Sub(at) >= keep })
+	t.byKey[key] = now
 }

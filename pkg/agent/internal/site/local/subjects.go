@@ -34,7 +34,7 @@ func (r *Registry) NoteSubject(repo, subject string) {
 
 	r.subjects.mu.Lock()
 	defer r.subjects.mu.Unlock()
-	if r.subjects.repos != nil {
+	if isLoaded := r.subjects.repos != nil; isLoaded {
 		r.subjects.repos[repo] = true
 	}
 	if err := r.Store.PutValue(longSubjectKeys+repo, []byte{1}); err != nil {
@@ -76,15 +76,17 @@ func (r *Registry) SubjectNames(repo string, manifests []registry.Manifest) ([]s
 		}
 
 		cached, err := r.Store.Manifest(m.Digest)
-		if errors.Is(err, store.ErrNotFound) && m.MediaType == "" {
-			continue // the manifest belongs to a platform that this site does not subscribe to
+		// A manifest of a platform that this site does not subscribe to is listed only by its digest.
+		isOtherPlatform := m.MediaType == ""
+		if isOtherPlatform && errors.Is(err, store.ErrNotFound) {
+			continue
 		}
 		if err != nil {
 			return nil, fmt.Errorf("find referrers of %s: %w", m.Digest, err)
 		}
 
-		digest, _ := digests.SHA512Names(cached.Content)
-		names = append(names, digest)
+		longDigest, _ := digests.SHA512Names(cached.Content)
+		names = append(names, longDigest)
 	}
 	return names, nil
 }

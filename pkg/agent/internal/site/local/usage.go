@@ -26,8 +26,8 @@ func (r *Registry) cachedBlobSizes(digest string) map[string]int64 {
 	return sizes
 }
 
-// HeldBytes returns the number of bytes in a project that only holds keep from garbage collection. It does not
-// count private holds.
+// HeldBytes returns the number of bytes in a project that only holds keep from garbage collection. A hold is an
+// extra tag that the agent puts on an image for that purpose.
 func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int64) {
 	// Collect the blobs of all images that are held in the project. The private holds are in fanout's own
 	// repository, so they are left out.
@@ -64,7 +64,7 @@ func (r *Registry) HeldBytes(snap *catalog.Snapshot, project string) (total int6
 // registry.HeldRepository) into repo when a tag moves to the image. It returns 0 if the image has no private
 // hold.
 func (r *Registry) BytesToMount(repo, digest string) (total int64) {
-	if digest == "" || r.LocationOf(repo, digest) == repo {
+	if digest == "" || !r.isHeldPrivately(repo, digest) {
 		return 0
 	}
 

@@ -175,15 +175,17 @@ func checkAnyAnswer(answer []byte) error {
 
 	// Both fields start as true, so only an explicit "ok": false or "success": false counts as a refusal.
 	doc := struct{ OK, Success bool }{OK: true, Success: true}
-	if json.Unmarshal(answer, &doc) == nil && !(doc.OK && doc.Success) {
+	isJSON := json.Unmarshal(answer, &doc) == nil
+	if isJSON && (!doc.OK || !doc.Success) {
 		return refusalError(phrase.PrintableLine(string(answer), maxRefusalLength))
 	}
 
 	// A gateway may repeat the HTTP status as the code, so 200 also means success.
-	if err := checkCodeIn(answer, successCode, http.StatusOK); !errors.Is(err, errNoCode) {
-		return err
+	err := checkCodeIn(answer, successCode, http.StatusOK)
+	if errors.Is(err, errNoCode) {
+		return nil // not every service sends a code
 	}
-	return nil
+	return err
 }
 
 // checkCode checks a response of Feishu, DingTalk or WeCom. These services send the status 200 even if they
@@ -193,6 +195,7 @@ func checkCode(answer []byte) error { return checkCodeIn(answer, successCode) }
 // checkCodeIn returns an error if a JSON response has a code that is not in successes. It returns errNoCode if
 // the response has no code.
 func checkCodeIn(answer []byte, successes ...int) error {
+	// The services use different names for the code and for its text.
 	var doc struct {
 		Code, StatusCode, ErrCode *int
 		Msg, ErrMsg               string

@@ -209,7 +209,7 @@ func (n *notifier) add(list ...notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	mustStore := false
+	mustStore := false // see writeStored for the notices that are stored
 	for _, item := range list {
 		isQueued := slices.ContainsFunc(n.queue, func(queued notice) bool { return queued.event.ID == item.event.ID })
 		lacksMessage := n.isChat() && item.message == ""
@@ -270,13 +270,7 @@ func (n *notifier) drop(id string, reason error) {
 func (n *notifier) Run(ctx context.Context) {
 	failures, refusals := 0, 0 // since the last success
 	for {
-		// If a chat keeps refusing the first message, try later messages, too. If the chat accepts one of
-		// them, the text of the first message was the cause, and sendOneOf drops that message.
-		limit := 1
-		if refusals >= maxRefusals {
-			limit += maxProbes
-		}
-		next := n.peek(limit)
+		next := n.nextToTry(refusals)
 		if len(next) == 0 {
 			select {
 			case <-ctx.Done():
@@ -305,26 +299,47 @@ func (n *notifier) Run(ctx context.Context) {
 			return
 		}
 
-		pause := queue.Delay(n.env, failures, noticeBackoffMax, 0 /* minDelay */)
-		if asked, ok := errors.AsType[retryAfterError](err); ok {
-			pause = max(pause, time.Duration(asked))
-		}
+		pause := n.retryPause(failures, err)
 		failures++
 		if errors.As(err, new(refusalError)) {
 			refusals++
 		}
 
-		if n.isTooOld(oldest) {
-			n.drop(oldest.event.ID, err)
-		} else {
-			n.Outcomes.WithLabelValues("again").Inc()
-			n.Logger.Info("failed to send a notification",
-				"address", loggableAddress(n.target), "id", oldest.event.ID, "error", err, "retry_in", pause)
-		}
+		n.keepOrDrop(oldest, err, pause)
 		if !wait.Sleep(ctx, pause) {
 			return
 		}
 	}
+}
+
+// nextToTry returns the notices for the next attempt, which is usually only the first of the queue. If a chat
+// keeps refusing that one, its text may be the cause. So some later notices are tried, too.
+func (n *notifier) nextToTry(refusals int) []notice {
+	if refusals >= maxRefusals {
+		return n.peek(1 + maxProbes)
+	}
+	return n.peek(1)
+}
+
+// retryPause returns the pause after an attempt that has failed with err. It grows with the number of earlier
+// failures, and is at least as long as the target has requested.
+func (n *notifier) retryPause(failures int, err error) time.Duration {
+	pause := queue.Delay(n.env, failures, noticeBackoffMax, 0 /* minDelay */)
+	if asked, ok := errors.AsType[retryAfterError](err); ok {
+		return max(pause, time.Duration(asked))
+	}
+	return pause
+}
+
+// keepOrDrop handles a notice that could not be sent. It stays queued for a retry, unless it is too old.
+func (n *notifier) keepOrDrop(item notice, err error, retryIn time.Duration) {
+	if n.isTooOld(item) {
+		n.drop(item.event.ID, err)
+		return
+	}
+	n.Outcomes.WithLabelValues("again").Inc()
+	n.Logger.Info("failed to send a notification",
+		"address", loggableAddress(n.target), "id", item.event.ID, "error", err, "retry_in", retryIn)
 }
 
 // sendOneOf tries the notices in order, until one is not refused. list must not be empty. If all are refused,
@@ -387,37 +402,19 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 		return err
 	}
 
-	// The defaults are for a web service. A chat has its own body, check of the answer, and signature.
-	contentType := "application/cloudevents+json; charset=UTF-8"
-	checkAnswer := func([]byte) error { return nil }
-	var content any = next.event
-	if c, isChat := chats[n.target.Format]; isChat {
-		now := n.env.Now()
-		if time.Since(next.queuedAt) > lateAfter {
-			// A new leader may have sent later messages in the meantime, so show the time of this one.
-			delayed := Message{sentence.New("chat-delayed", "Delayed since %s", localTime(next.queuedAt))}
-			next.message += "\n" + delayed.render(n.translations)
-		}
-		content = c.body(next.message, secret, now)
-		contentType = "application/json; charset=UTF-8"
-		checkAnswer = c.check
-		if c.sign != nil && secret != "" {
-			address = c.sign(address, secret, now)
-		}
-	}
-
-	body, err := json.Marshal(content)
+	out := n.payloadFor(next, address, secret)
+	body, err := json.Marshal(out.content)
 	if err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, noticeTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, address, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, out.address, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	req.Header.Set("Content-Type", contentType)
+	req.Header.Set("Content-Type", out.contentType)
 	req.Header.Set("User-Agent", "fanoutd")
 	if !n.isChat() {
 		req.Header.Set(signatureHeader, signature(secret, body))
@@ -428,25 +425,67 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 		return wording.WithoutURL(err)
 	}
 	defer resp.Body.Close()
+	return n.checkResponse(resp)
+}
 
+// payload is a notice in the form that its target expects.
+type payload struct {
+	address     string
+	contentType string
+	// content is sent as JSON.
+	content any
+}
+
+// payloadFor returns what to send to the target for a notice.
+func (n *notifier) payloadFor(item notice, address, secret string) payload {
+	c, isChat := chats[n.target.Format]
+	if !isChat {
+		return payload{address: address, contentType: "application/cloudevents+json; charset=UTF-8", content: item.event}
+	}
+
+	now := n.env.Now()
+	text := item.message
+	if time.Since(item.queuedAt) > lateAfter {
+		// A new leader may have sent later messages in the meantime, so show the time of this one.
+		delayed := Message{sentence.New("chat-delayed", "Delayed since %s", localTime(item.queuedAt))}
+		text += "\n" + delayed.render(n.translations)
+	}
+
+	out := payload{address: address, contentType: "application/json; charset=UTF-8", content: c.body(text, secret, now)}
+	if c.sign != nil && secret != "" {
+		out.address = c.sign(address, secret, now)
+	}
+	return out
+}
+
+// checkResponse returns an error if a response shows that the target has not accepted a notice.
+func (n *notifier) checkResponse(resp *http.Response) error {
 	// The status explains a failure better than an error of this read, so it is examined first.
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	answer, readErr := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	switch {
 	case resp.StatusCode == http.StatusTooManyRequests:
 		return tooManyRequests(resp.Header)
 	case resp.StatusCode == http.StatusBadRequest && n.isChat():
 		// Slack and Teams refuse a message with status 400. So count it as a refusal, unless the answer says
 		// that the chat is only busy.
-		if err := checkAnswer(answer); errors.Is(err, errBusy) {
+		if err := n.checkAnswer(answer); errors.Is(err, errBusy) {
 			return err
 		}
 		return refusalError("status 400")
 	case resp.StatusCode < 200 || resp.StatusCode > 299:
 		return fmt.Errorf("status %d", resp.StatusCode)
-	case err != nil:
-		return wording.WithoutURL(err)
+	case readErr != nil:
+		return wording.WithoutURL(readErr)
 	}
-	return checkAnswer(answer)
+	return n.checkAnswer(answer)
+}
+
+// checkAnswer checks the body of a chat's response. For a web service, only the status counts.
+func (n *notifier) checkAnswer(answer []byte) error {
+	if c, isChat := chats[n.target.Format]; isChat {
+		return c.check(answer)
+	}
+	return nil
 }
 
 // loggableAddress returns the part of a target's address that is not secret: its host, or the name of the file
