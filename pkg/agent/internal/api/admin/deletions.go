@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -31,7 +33,9 @@ import (
 // maxChangesPerProposal is the maximum number of catalog changes in one raft proposal.
 const maxChangesPerProposal = 200
 
-// Deletions lists the pending deletions of headquarters, or of a group below it.
+// Deletions lists the pending deletions of headquarters, or of a group below it. The leader of that group
+// answers: atSubscriber and atHeadquarters run their last argument there, and any other agent forwards the
+// request with the given method of the gRPC client.
 func (s *CatalogHandlers) Deletions(
 	ctx context.Context, req *adminv1.DeletionsRequest,
 ) (*adminv1.DeletionsResponse, error) {
@@ -83,34 +87,31 @@ func (s *CatalogHandlers) selectDeletions(
 	names []string, include func(*catalogv1.Deletion) bool,
 ) ([]catalog.Ref, error) {
 	snap := s.Node.Catalog()
-	named := map[catalog.Ref]bool{}
-	for _, text := range names {
-		ref, err := overview.ParseRef(text)
+	unmatched := map[catalog.Ref]bool{} // the named refs for which no deletion has been found yet
+	for _, name := range names {
+		ref, err := overview.ParseRef(name)
 		if err != nil {
 			return nil, err
 		}
-		named[ref] = true
+		unmatched[ref] = true
 	}
 
-	// A ref can have a deletion at each site. Those deletions are adjacent in the list, so a duplicate can
-	// only be the last entry of out.
-	var out []catalog.Ref
+	var selected []catalog.Ref
 	for d := range snap.AllDeletions() {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		isSelected := named[ref] || include(d)
-		isDuplicate := len(out) > 0 && out[len(out)-1] == ref
-		if isSelected && !isDuplicate {
-			out = append(out, ref)
+		if unmatched[ref] || include(d) {
+			selected = append(selected, ref)
+			delete(unmatched, ref)
 		}
-		delete(named, ref)
+	}
+	if len(unmatched) > 0 {
+		example := slices.Collect(maps.Keys(unmatched))[0]
+		return nil, status.Errorf(codes.NotFound,
+			"no deletion of %s is listed; 'fanoutctl deletions list' shows those that are", example)
 	}
 
-	// Any ref that is still in named has no deletion. Report one of them.
-	for ref := range named {
-		return nil, status.Errorf(codes.NotFound,
-			"no deletion of %s is listed; 'fanoutctl deletions list' shows those that are", ref)
-	}
-	return out, nil
+	// A ref can have a deletion at each site. Those deletions are adjacent, so Compact leaves each ref once.
+	return slices.Compact(selected), nil
 }
 
 // AllowDeletions approves pending deletions. What it does depends on the request:
@@ -137,9 +138,10 @@ func (s *CatalogHandlers) AllowDeletions(
 func (s *CatalogHandlers) allowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
-	// "All" selects only the held deletions. A lost tag (see overview.IsLost) must be named explicitly,
-	// because nobody has asked to delete it at all sites.
-	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool { return req.GetAll() && d.GetHeld() })
+	// The option "all" selects only the held deletions. A lost tag must be named explicitly, because nobody has
+	// asked to delete it at all sites.
+	isSelectedByAll := func(d *catalogv1.Deletion) bool { return req.GetAll() && d.GetHeld() }
+	refs, err := s.selectDeletions(req.GetRefs(), isSelectedByAll)
 	if err != nil {
 		return nil, err
 	}
@@ -175,13 +177,11 @@ func (s *CatalogHandlers) restoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest, actor string,
 ) (*adminv1.RestoreDeletionsResponse, error) {
 	snap := s.Node.Catalog()
-	// Here "All" selects the lost tags, too, unlike in allowDeletions.
-	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool {
-		if !req.GetAll() {
-			return false
-		}
-		return d.GetHeld() || overview.IsLost(snap, d)
-	})
+	// Here the option "all" selects the lost tags, too, unlike in allowDeletions.
+	isSelectedByAll := func(d *catalogv1.Deletion) bool {
+		return req.GetAll() && (d.GetHeld() || overview.IsLost(snap, d))
+	}
+	refs, err := s.selectDeletions(req.GetRefs(), isSelectedByAll)
 	if err != nil {
 		return nil, err
 	}
@@ -208,9 +208,7 @@ func (s *CatalogHandlers) restoreDeletions(
 func (s *CatalogHandlers) proposeAll(
 	ctx context.Context, actor string, refs []catalog.Ref, changeFor func(catalog.Ref) *catalogv1.Change,
 ) (done, skipped uint32, err error) {
-	for len(refs) > 0 {
-		batch := refs[:min(maxChangesPerProposal, len(refs))]
-		refs = refs[len(batch):]
+	for batch := range slices.Chunk(refs, maxChangesPerProposal) {
 		var changes []*catalogv1.Change
 		for _, ref := range batch {
 			changes = append(changes, changeFor(ref))

@@ -47,6 +47,7 @@ func (s *StatusHandlers) Describe(ctx context.Context, req *adminv1.DescribeRequ
 			return s.describe(ctx, req.GetName(), actor, "" /* noLeaderReason */)
 		})
 
+	// A call that another agent has forwarded was meant for the leader, so it gets the error.
 	noLeaderReason := s.Router.WhyNoLeader()
 	if noLeaderReason != "" && route.IsNoLeader(err) && !peers.Forwarded(ctx) {
 		return s.describe(ctx, req.GetName(), actor, noLeaderReason)
@@ -77,38 +78,25 @@ func (s *StatusHandlers) describe(
 		AsOf:         timestamppb.New(s.Env.Now()),
 		Headquarters: s.Config.Headquarters(),
 	}
-	// group and site locate the subject. They are not used for a ref.
-	group := subj.name
-	site := ""
+
 	switch subj.kind {
 	case kindGroup:
 		s.describeGroup(resp, health)
 	case kindSite:
 		s.describeSite(resp, health)
-		group = overview.FindSite(health, subj.name).GetGroup()
-		site = subj.name
-	default:
+	default: // kindRef
 		s.describeRef(ctx, resp)
 		s.describeContent(ctx, resp)
 	}
 
-	// Add the parts that come from other agents: the events and, for a group or a site, its activity. Without a
-	// leader, only this agent's events are available.
+	// The other parts come from other agents. Without a leader, only this agent's events are available.
 	query := newEventQuery(s.Base, subj, guard.RegionOf(ctx))
 	sources := query.sources(health)
 	if noLeaderReason != "" {
 		resp.Notes = append(resp.Notes, "only what "+s.Config.Site+" knows itself: "+noLeaderReason)
-		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Config.Site })
+		sources = slices.DeleteFunc(sources, func(src *eventSource) bool { return src.site != s.Config.Site })
 	} else {
-		if subj.kind != kindRef {
-			s.describeOutage(resp, group)
-			s.describeActivity(ctx, resp, group, site, actor)
-		}
-
-		// Add a note if this group, or a group above it, is connected to no parent.
-		if cut := s.Overview.CutOff(); cut != nil {
-			resp.Notes = append(resp.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
-		}
+		s.describeAtLeader(ctx, resp, health, actor)
 	}
 
 	events := query.gather(peers.OnBehalf(ctx, actor), sources)
@@ -116,21 +104,47 @@ func (s *StatusHandlers) describe(
 	return resp, nil
 }
 
+// describeAtLeader adds the parts that only the leader can supply: the breaks in the tree and, for a group or a
+// site, its activity.
+func (s *StatusHandlers) describeAtLeader(
+	ctx context.Context, resp *adminv1.DescribeResponse, health tree.HealthView, actor string,
+) {
+	switch resp.GetKind() {
+	case kindGroup:
+		group := resp.GetName()
+		s.describeOutage(resp, group)
+		s.describeActivity(ctx, resp, group, "" /* all sites */, actor)
+	case kindSite:
+		site := resp.GetName()
+		group := overview.FindSite(health, site).GetGroup()
+		s.describeOutage(resp, group)
+		s.describeActivity(ctx, resp, group, site, actor)
+	}
+
+	// A group is cut off if it is connected to no parent. That can be this group, or a group above it.
+	if cut := s.Overview.CutOff(); cut != nil {
+		resp.Notes = append(resp.Notes, cut.GetGroup()+" "+overview.DescribeCutOff(cut))
+	}
+}
+
 // findSubjectOrNewPush is like findSubject, but also finds a ref that has just been pushed.
 func (s *StatusHandlers) findSubjectOrNewPush(ctx context.Context, health tree.HealthView, name string) (subject, error) {
 	subj, err := findSubject(ctx, s.Overview, health, name)
-	ref, parseErr := catalog.ParseRef(name)
-	isUnknownRef := parseErr == nil && status.Code(err) == codes.NotFound
-	if !isUnknownRef {
-		return subj, err
+	if status.Code(err) == codes.NotFound && s.findsNewPush(ctx, name) {
+		return findSubject(ctx, s.Overview, health, name)
 	}
+	return subj, err
+}
 
-	// The catalog lacks the ref, so it may have just been pushed. Overview.Find looks for such a push. If it
-	// succeeds, repeat the search. Otherwise the first error stands.
-	if _, findErr := s.Overview.Find(ctx, ref); findErr != nil {
-		return subj, err
+// findsNewPush looks for a push of a ref that the catalog has lacked so far, and reports whether the ref is
+// known now. It returns false if name is not a ref.
+func (s *StatusHandlers) findsNewPush(ctx context.Context, name string) bool {
+	ref, err := catalog.ParseRef(name)
+	if err != nil {
+		return false
 	}
-	return findSubject(ctx, s.Overview, health, name)
+	_, err = s.Overview.Find(ctx, ref)
+	return err == nil
 }
 
 // describeOutage adds a note if a group can't report because a group above it is down.
@@ -155,26 +169,33 @@ func (s *StatusHandlers) describeOutage(resp *adminv1.DescribeResponse, group st
 func (s *StatusHandlers) describeActivity(ctx context.Context, resp *adminv1.DescribeResponse, group, site, actor string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
+	s.describeVotes(ctx, resp, group, site)
+	s.describeTransfers(ctx, resp, group, site, actor)
+}
 
+// describeVotes adds the raft members of a group, or only the given site if that is not empty.
+func (s *StatusHandlers) describeVotes(ctx context.Context, resp *adminv1.DescribeResponse, group, site string) {
 	members, err := s.Groups.Members(ctx, &adminv1.MembersRequest{Group: group})
 	switch {
 	case err != nil:
 		resp.Notes = append(resp.Notes, "who has a vote is not known: "+wording.Of(err))
-	case members.GetGroup() != group:
+	case members.GetGroup() != group: // An older agent does not name the requested group in its answer.
 		resp.Notes = append(resp.Notes, "who has a vote is not known: the group's root has an older version")
 	default:
 		resp.Servers = slices.DeleteFunc(members.GetMembers(), func(member *adminv1.MemberInfo) bool {
 			return site != "" && member.GetSite() != site
 		})
 	}
+}
 
-	// gatherTop collects the transfers in progress, as for "fanoutctl top". Absent lists the agents that did
-	// not answer.
+// describeTransfers adds the transfers in progress at a group, or only at the given site if that is not empty.
+func (s *StatusHandlers) describeTransfers(ctx context.Context, resp *adminv1.DescribeResponse, group, site, actor string) {
+	// These are the transfers that "fanoutctl top" shows. Absent lists the agents that did not answer.
 	activity := s.gatherTop(ctx, actor, topFilter{group, site})
 	for _, absent := range activity.GetAbsent() {
-		isThisSite := absent.GetSite() == site && site != ""
-		// An absent group matters if it is the subject's group, or lies on the route to it.
-		if isThisSite || grouppath.Within(group, absent.GetGroup()) {
+		isSubjectSite := site != "" && absent.GetSite() == site
+		isOnRouteToSubject := grouppath.Within(group, absent.GetGroup())
+		if isSubjectSite || isOnRouteToSubject {
 			resp.Notes = append(resp.Notes, fmt.Sprintf("what %s fetches is not known: %s",
 				cmp.Or(absent.GetSite(), absent.GetGroup()), absent.GetReason()))
 		}
@@ -211,7 +232,7 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 	resp.Group = findGroup(all, resp.GetName())
 	for _, g := range all {
 		if g.GetParent() == resp.GetName() && g != resp.GetGroup() {
-			g.Members = nil
+			g.Members = nil // A child group is listed without its sites.
 			resp.Children = append(resp.Children, g)
 		}
 	}
@@ -242,17 +263,24 @@ func (s *StatusHandlers) describeGroup(resp *adminv1.DescribeResponse, health tr
 }
 
 // addOverridableSettings adds the settings that both the group's own configuration and a Group document at
-// headquarters can set. Each value names its source.
-//
-// group.Own has the values from the group's configuration. It is nil if the group's agents are too old to obey
-// Group documents. In that case, the function only adds a note about the first document that the group
-// ignores.
+// headquarters can set. Each value names its source. If the group's agents are too old to obey Group documents,
+// it only adds a note about the first document that they ignore.
 func addOverridableSettings(resp *adminv1.DescribeResponse, group *treev1.GroupHealth, configs *catalogv1.GroupConfigs) {
-	for _, v := range groupconfig.Values(group.GetOwn(), configs, group.GetGroup()) {
-		if group.GetOwn() != nil {
+	ownConfig := group.GetOwn()
+	values := groupconfig.Values(ownConfig, configs, group.GetGroup())
+
+	// Only agents that obey Group documents report their own configuration.
+	obeysDocuments := ownConfig != nil
+	if obeysDocuments {
+		for _, v := range values {
 			value := &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document}
 			resp.Values = append(resp.Values, value)
-		} else if v.Document != "" {
+		}
+		return
+	}
+
+	for _, v := range values {
+		if v.Document != "" {
 			resp.Notes = append(resp.Notes, "it ignores the Group document "+v.Document+" until all of its agents are upgraded")
 			return
 		}
@@ -271,6 +299,7 @@ func addDocumentOnlySettings(resp *adminv1.DescribeResponse, group *treev1.Group
 		}
 	}
 
+	// One such setting allows fallback parents, to which a group connects while its own parent is down.
 	if groupconfig.AllowsFallback(configs, group.GetGroup()) && len(group.GetFallbackParents()) == 0 {
 		resp.Notes = append(resp.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
 			"its agents or those of its parent are too old")
@@ -279,7 +308,8 @@ func addDocumentOnlySettings(resp *adminv1.DescribeResponse, group *treev1.Group
 
 // noteMissingParents adds a note if a group below headquarters has not reported the addresses of its parents.
 func noteMissingParents(resp *adminv1.DescribeResponse, group *treev1.GroupHealth) {
-	if len(group.GetParents()) == 0 && grouppath.Parent(group.GetGroup()) != "" {
+	isBelowHeadquarters := grouppath.Parent(group.GetGroup()) != ""
+	if isBelowHeadquarters && len(group.GetParents()) == 0 {
 		resp.Notes = append(resp.Notes, "its configured parents are not known: its root has not reported them yet, or "+
 			"has an older version")
 	}

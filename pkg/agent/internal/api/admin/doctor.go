@@ -38,7 +38,7 @@ type SiteHandlers struct {
 // members of the group. It sends one message for each site. It works without a leader, since it is needed most
 // while there is none.
 //
-// Doctor reaches only this group, and Examine also reaches the groups below. Both use examineInGroup.
+// Doctor reaches only this group. Examine runs the same checks in the groups below.
 func (s *SiteHandlers) Doctor(
 	req *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse],
 ) error {
@@ -48,6 +48,7 @@ func (s *SiteHandlers) Doctor(
 		return err
 	}
 
+	// An agent that forwards the call asks the other members itself.
 	includeOthers := !req.GetHere() && !peers.Forwarded(ctx)
 	answers, err := s.examineInGroup(ctx, s.Config.Site, includeOthers,
 		examination{actor: actor, testNotify: req.GetTestNotify()})
@@ -92,6 +93,9 @@ func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest)
 			defer cancel()
 			return s.Router.Site(ctx, site).Examine(peers.OnBehalf(ctx, actor), req)
 		})
+
+	// A site that does not answer is reported as a failed check. But the call itself fails if there is no leader
+	// to forward it.
 	if isUnanswered(err) && !route.IsNoLeader(err) {
 		return s.unexaminedResponse(req, err), nil
 	}
@@ -149,16 +153,21 @@ func (s *SiteHandlers) examineInGroup(
 // examineMember returns the checks of one member, which may be this one. If another member does not answer, the
 // result has a single check that reports this.
 func (s *SiteHandlers) examineMember(ctx context.Context, site string, exam examination) *adminv1.DoctorResponse {
-	resp := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
-	if site != s.Config.Site {
-		answer, err := s.askMemberForChecks(ctx, site, exam)
-		if err == nil {
-			return answer
-		}
-		resp.Checks = append(resp.Checks, s.Checks.MemberUnreachable("agent", site, err).Message())
-		return resp
+	if site == s.Config.Site {
+		return s.examineOwnSite(ctx, exam)
 	}
 
+	answer, err := s.askMemberForChecks(ctx, site, exam)
+	if err != nil {
+		unreachable := s.Checks.MemberUnreachable("agent", site, err).Message()
+		return &adminv1.DoctorResponse{Site: site, Group: s.Config.Group, Checks: []*adminv1.Check{unreachable}}
+	}
+	return answer
+}
+
+// examineOwnSite runs the checks of this site.
+func (s *SiteHandlers) examineOwnSite(ctx context.Context, exam examination) *adminv1.DoctorResponse {
+	resp := &adminv1.DoctorResponse{Site: s.Config.Site, Group: s.Config.Group}
 	var checks []diagnose.Check
 	if exam.testNotify {
 		checks = s.Checks.TestNotify(ctx, exam.actor)
@@ -169,6 +178,7 @@ func (s *SiteHandlers) examineMember(ctx context.Context, site string, exam exam
 		resp.Essentials = s.Checks.Essentials()
 		checks = s.Checks.Examine(ctx)
 	}
+
 	for _, c := range checks {
 		resp.Checks = append(resp.Checks, c.Message())
 	}

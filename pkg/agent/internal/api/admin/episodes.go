@@ -39,24 +39,11 @@ func (s *EventHandlers) Episodes(ctx context.Context, req *adminv1.EpisodesReque
 }
 
 // listEpisodes returns the episodes in the requested period that concern the requested site or group, and that
-// the caller may view. A request for a group includes the groups below it.
+// the caller may view.
 func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
-	checkAccess := func(group string) error {
-		return guard.Allow(ctx, access.Action{Verb: access.View, Group: group})
-	}
-
-	group := s.Config.Group
-	site := ""
-	if req.GetOf() != "" {
-		// Access is checked before a wrong name is reported. If the name is unknown, group is empty.
-		var nameErr error
-		group, site, nameErr = s.Overview.FindPlace(req.GetOf())
-		if err := checkAccess(group); err != nil {
-			return nil, err
-		}
-		if nameErr != nil {
-			return nil, nameErr
-		}
+	group, site, err := s.findViewablePlace(ctx, req.GetOf())
+	if err != nil {
+		return nil, err
 	}
 
 	since := req.GetSince().AsTime()
@@ -66,24 +53,43 @@ func (s *EventHandlers) listEpisodes(ctx context.Context, req *adminv1.EpisodesR
 	resp := s.Recorder.Since(since)
 	resp.Group = group
 
-	// The group is empty if the request names something else, such as a ref, which has no episodes.
-	if group == "" {
+	switch {
+	case group == "":
+		// The request names something else, such as a ref, which has no episodes.
 		resp.Episodes = nil
 		resp.GroupRecordedSince = nil
-		return resp, nil
+	case site != "":
+		// A site has its own episodes and those of its group as a whole, but not those of the other members.
+		resp.Episodes = slices.DeleteFunc(resp.GetEpisodes(), func(e *catalogv1.Episode) bool {
+			return e.GetGroup() == group && e.GetSite() != "" && e.GetSite() != site
+		})
+		LimitHistory(resp, func(g string) bool { return g == group && checkMayViewGroup(ctx, g) == nil })
+	default:
+		// A group includes the groups below it.
+		LimitHistory(resp, func(g string) bool { return grouppath.Within(g, group) && checkMayViewGroup(ctx, g) == nil })
+	}
+	return resp, nil
+}
+
+// findViewablePlace returns the group with the given name or, if that is the name of a site, the site and its
+// group. An empty name means this agent's group. Both results are empty if no group or site has the name. It
+// fails if the caller may not view the named group.
+func (s *EventHandlers) findViewablePlace(ctx context.Context, name string) (group, site string, err error) {
+	if name == "" {
+		return s.Config.Group, "", nil
 	}
 
-	// A request for a site includes the episodes of its group as a whole, but not those of the other members.
-	resp.Episodes = slices.DeleteFunc(resp.GetEpisodes(), func(e *catalogv1.Episode) bool {
-		ofOtherMember := e.GetGroup() == group && e.GetSite() != "" && e.GetSite() != site
-		return site != "" && ofOtherMember
-	})
-	LimitHistory(resp, func(g string) bool {
-		isBelow := site == "" && grouppath.Below(g, group)
-		isRequested := g == group || isBelow
-		return isRequested && checkAccess(g) == nil
-	})
-	return resp, nil
+	group, site, nameErr := s.Overview.FindPlace(name)
+	// Check the access first, because the error about an ambiguous name lists groups.
+	if err := checkMayViewGroup(ctx, group); err != nil {
+		return "", "", err
+	}
+	return group, site, nameErr
+}
+
+// checkMayViewGroup returns an error unless the caller may view a group.
+func checkMayViewGroup(ctx context.Context, group string) error {
+	return guard.Allow(ctx, access.Action{Verb: access.View, Group: group})
 }
 
 // LimitHistory reduces a response to the groups for which isWanted returns true. It keeps an episode that
@@ -93,10 +99,12 @@ func LimitHistory(resp *adminv1.EpisodesResponse, isWanted func(group string) bo
 	var kept []*catalogv1.Episode
 	for _, e := range resp.GetEpisodes() {
 		if len(e.GetAffected()) > 0 {
-			e = proto.CloneOf(e)
+			e = proto.CloneOf(e) // Leave the caller's episode unchanged.
 			e.Affected = slices.DeleteFunc(e.GetAffected(), func(g string) bool { return !isWanted(g) })
 		}
-		if isWanted(e.GetGroup()) || len(e.GetAffected()) > 0 || e.GetCause() == cause.NotRecorded {
+		affectsWantedGroup := len(e.GetAffected()) > 0
+		isGap := e.GetCause() == cause.NotRecorded
+		if isWanted(e.GetGroup()) || affectsWantedGroup || isGap {
 			kept = append(kept, e)
 		}
 	}

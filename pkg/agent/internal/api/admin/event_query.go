@@ -114,56 +114,66 @@ func (q *eventQuery) recordIfNew(ev *adminv1.EventsResponse) (isNew bool) {
 // sources returns the sources of events about the subject. They can be this agent, other members of its group,
 // and the attached groups through which the groups below are reached.
 func (q *eventQuery) sources(health tree.HealthView) (out []*eventSource) {
-	s := q.base
-	subj := q.subject
 	groupOfSite := map[string]string{}
 	for _, h := range health.Sites {
 		groupOfSite[h.GetSite()] = h.GetGroup()
 	}
-	isRelevant := func(ev *adminv1.EventsResponse) bool { return subj.concerns(ev, groupOfSite) }
-	ref := ""
-	if subj.kind == kindRef {
-		ref = subj.name
-	}
+	isRelevant := func(ev *adminv1.EventsResponse) bool { return q.subject.concerns(ev, groupOfSite) }
 
-	hasSource := map[string]bool{}
+	hasSource := map[string]bool{} // by attached group
 	for _, h := range health.Sites {
 		group := h.GetGroup()
 		site := h.GetSite()
-		isOtherSite := subj.kind == kindSite && site != subj.name
-		isOtherGroup := subj.kind == kindGroup && group != subj.name
-		if isOtherSite || isOtherGroup || !q.region.Has(group) {
+		if !q.mayHaveEvents(group, site) || !q.region.Has(group) {
 			continue
 		}
 
-		switch {
-		case site == s.Config.Site:
-			out = append(out, &eventSource{
-				group: group,
-				site:  site,
-				ask: func(ctx context.Context, follow bool, send sendEvent) error {
-					return sendOwnEvents(ctx, s.Events, follow, ref, send)
-				},
-			})
-		case group == s.Config.Group:
-			out = append(out, &eventSource{
-				group: group,
-				site:  site,
-				ask: func(ctx context.Context, follow bool, send sendEvent) error {
-					req := &adminv1.EventsRequest{Follow: follow, Of: ref, Here: true}
-					return relayEvents(ctx, s.Router.Site(ctx, site), req, isRelevant, send)
-				},
-			})
-		default:
-			// One source covers all sites that are reached through the same attached group.
-			attachedGroup := q.attachedGroupFor(group, s.Node.Toward)
-			if !hasSource[attachedGroup] {
-				hasSource[attachedGroup] = true
-				out = append(out, q.attachedGroupSource(attachedGroup, isRelevant))
-			}
+		if site == q.base.Config.Site || group == q.base.Config.Group {
+			out = append(out, q.memberSource(group, site, isRelevant))
+			continue
+		}
+
+		// One source covers all sites that are reached through the same attached group.
+		attachedGroup := q.attachedGroupFor(group, q.base.Node.Toward)
+		if !hasSource[attachedGroup] {
+			hasSource[attachedGroup] = true
+			out = append(out, q.attachedGroupSource(attachedGroup, isRelevant))
 		}
 	}
 	return out
+}
+
+// mayHaveEvents reports whether a site of the given group may have events about the subject.
+func (q *eventQuery) mayHaveEvents(group, site string) bool {
+	switch q.subject.kind {
+	case kindSite:
+		return site == q.subject.name
+	case kindGroup:
+		return group == q.subject.name
+	default:
+		return true // Any site may have events about a ref.
+	}
+}
+
+// memberSource returns the source for a member of this group, which may be this agent.
+func (q *eventQuery) memberSource(group, site string, isRelevant func(*adminv1.EventsResponse) bool) *eventSource {
+	// All events of the member are wanted, unless the subject is a ref.
+	onlyRef := ""
+	if q.subject.kind == kindRef {
+		onlyRef = q.subject.name
+	}
+
+	return &eventSource{
+		group: group,
+		site:  site,
+		ask: func(ctx context.Context, follow bool, send sendEvent) error {
+			if site == q.base.Config.Site {
+				return sendOwnEvents(ctx, q.base.Events, follow, onlyRef, send)
+			}
+			req := &adminv1.EventsRequest{Follow: follow, Of: onlyRef, Here: true}
+			return relayEvents(ctx, q.base.Router.Site(ctx, site), req, isRelevant, send)
+		},
+	}
 }
 
 // attachedGroupSource returns the source for an attached group, whose leader collects the events of its own
@@ -248,37 +258,10 @@ func (q *eventQuery) run(ctx context.Context, follow bool, send sendEvent) error
 // groups below then connect to another member.
 func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 	tasks, ctx := errgroup.WithContext(ctx)
-	followed := map[string]context.CancelFunc{} // by the key of the source
 	tasks.Go(func() error {
+		followed := map[string]context.CancelFunc{}
 		for {
-			// Start following the sources that are new.
-			exists := map[string]bool{}
-			for _, source := range q.currentSources() {
-				exists[source.key()] = true
-				if followed[source.key()] != nil {
-					continue
-				}
-
-				sourceCtx, stop := context.WithCancel(ctx)
-				followed[source.key()] = stop
-				tasks.Go(func() error {
-					defer stop()
-					err := q.followSource(sourceCtx, source, send)
-					if sourceCtx.Err() != nil && ctx.Err() == nil {
-						return nil // Only this source was stopped, for example because another route has replaced it.
-					}
-					return err
-				})
-			}
-
-			// Stop following the sources that no longer exist.
-			for key, stop := range followed {
-				if !exists[key] {
-					stop()
-					delete(followed, key)
-				}
-			}
-
+			q.updateFollowed(ctx, tasks, followed, send)
 			if !wait.Sleep(ctx, retryInterval) {
 				return ctx.Err()
 			}
@@ -291,13 +274,53 @@ func (q *eventQuery) follow(ctx context.Context, send sendEvent) error {
 	return tasks.Wait()
 }
 
+// updateFollowed starts following the sources that are new, and stops following those that no longer exist.
+// followed maps the key of each followed source to the function that stops it.
+func (q *eventQuery) updateFollowed(
+	ctx context.Context, tasks *errgroup.Group, followed map[string]context.CancelFunc, send sendEvent,
+) {
+	exists := map[string]bool{}
+	for _, source := range q.currentSources() {
+		exists[source.key()] = true
+		if followed[source.key()] == nil {
+			followed[source.key()] = q.startFollowing(ctx, tasks, source, send)
+		}
+	}
+
+	for key, stop := range followed {
+		if !exists[key] {
+			stop()
+			delete(followed, key)
+		}
+	}
+}
+
+// startFollowing follows one source in a new task, and returns the function that stops it. Stopping the source
+// does not fail the task, so the other sources continue.
+func (q *eventQuery) startFollowing(
+	ctx context.Context, tasks *errgroup.Group, source *eventSource, send sendEvent,
+) context.CancelFunc {
+	sourceCtx, stop := context.WithCancel(ctx)
+	tasks.Go(func() error {
+		defer stop()
+		err := q.followSource(sourceCtx, source, send)
+		onlySourceWasStopped := sourceCtx.Err() != nil && ctx.Err() == nil
+		if onlySourceWasStopped {
+			return nil
+		}
+		return err
+	})
+	return stop
+}
+
 // followSource sends the new events of one source, until ctx ends or sending fails. Whenever the source's stream
 // ends, it asks again after a pause. It reports a failure only once, until the error changes or an event arrives.
 func (q *eventQuery) followSource(ctx context.Context, source *eventSource, send sendEvent) error {
 	lastFailure := ""
 	for {
+		// Keep the two kinds of errors apart. An error of the source is retried, but an error of send is final.
 		var sendErr error
-		err := source.ask(ctx, true /* follow */, func(ev *adminv1.EventsResponse) error {
+		askErr := source.ask(ctx, true /* follow */, func(ev *adminv1.EventsResponse) error {
 			lastFailure = ""
 			sendErr = q.sendIfNew(ev, send)
 			return sendErr
@@ -309,9 +332,9 @@ func (q *eventQuery) followSource(ctx context.Context, source *eventSource, send
 			return ctx.Err()
 		}
 
-		if err != nil && lastFailure != wording.Of(err) {
-			lastFailure = wording.Of(err)
-			if err := q.sendIfNew(q.notAskedEvent(source, err), send); err != nil {
+		if askErr != nil && lastFailure != wording.Of(askErr) {
+			lastFailure = wording.Of(askErr)
+			if err := q.sendIfNew(q.notAskedEvent(source, askErr), send); err != nil {
 				return err
 			}
 		}
@@ -333,15 +356,14 @@ func (q *eventQuery) gather(ctx context.Context, sources []*eventSource) (out []
 		out = append(out, ev)
 		return nil
 	}
+	collectIfNew := func(ev *adminv1.EventsResponse) error { return q.sendIfNew(ev, collect) }
 
 	var g errgroup.Group
 	g.SetLimit(route.AgentsAtOnce)
 	for _, source := range sources {
 		g.Go(func() error {
-			const follow = false
-			err := source.ask(ctx, follow, func(ev *adminv1.EventsResponse) error { return q.sendIfNew(ev, collect) })
-			if err != nil {
-				return q.sendIfNew(q.notAskedEvent(source, err), collect)
+			if err := source.ask(ctx, false /* follow */, collectIfNew); err != nil {
+				return collectIfNew(q.notAskedEvent(source, err))
 			}
 			return nil
 		})
