@@ -60,7 +60,9 @@ func (s *EventHandlers) Events(
 		return status.Error(codes.InvalidArgument, "the request names no group, site or ref")
 	}
 	if req.GetOf() == "" || req.GetHere() {
-		return sendOwnEvents(ctx, s.Base.Events, req.GetFollow(), req.GetOf(), stream.Send)
+		// With Here, the field Of is taken as a ref.
+		onlyRef := req.GetOf()
+		return sendOwnEvents(ctx, s.Base.Events, req.GetFollow(), onlyRef, stream.Send)
 	}
 
 	return route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Events,
@@ -71,12 +73,7 @@ func (s *EventHandlers) Events(
 func (s *EventHandlers) sendSubjectEvents(
 	ctx context.Context, req *adminv1.EventsRequest, actor string, send sendEvent,
 ) error {
-	subj, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
-	if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
-		// A user may follow a ref that does not exist yet. So replace the error with a notice.
-		subj = subject{kindRef, ref.String()}
-		err = s.announceUnknownRef(ctx, subj, ref, send)
-	}
+	subj, err := s.findSubjectOrFutureRef(ctx, req, send)
 	if err != nil {
 		return err
 	}
@@ -88,16 +85,29 @@ func (s *EventHandlers) sendSubjectEvents(
 	return query.run(peers.OnBehalf(ctx, actor), req.GetFollow(), send)
 }
 
-// announceUnknownRef checks the caller's access to subj, which names ref. It then sends the notice that ref is
-// not in the catalog yet.
-func (s *EventHandlers) announceUnknownRef(ctx context.Context, subj subject, ref catalog.Ref, send sendEvent) error {
-	if err := subj.checkAccess(ctx, s.Node.Health()); err != nil {
-		return err
+// findSubjectOrFutureRef returns the subject of a request. A user may follow a ref that is not in the catalog
+// yet. Such a ref is returned, too, and the user gets a notice in place of an error.
+func (s *EventHandlers) findSubjectOrFutureRef(
+	ctx context.Context, req *adminv1.EventsRequest, send sendEvent,
+) (subject, error) {
+	known, err := findSubject(ctx, s.Overview, s.Node.Health(), req.GetOf())
+	if status.Code(err) != codes.NotFound {
+		return known, err
+	}
+	ref, followsRef := followedRef(req)
+	if !followsRef {
+		return subject{}, err
+	}
+
+	// The notice reveals that the catalog lacks the ref, so check the access before it is sent.
+	future := subject{kind: kindRef, name: ref.String()}
+	if err := future.checkAccess(ctx, s.Node.Health()); err != nil {
+		return subject{}, err
 	}
 	if s.Tunnel {
-		return nil // The call comes from a group above, whose leader sends the notice.
+		return future, nil // The call comes from a group above, whose leader sends the notice.
 	}
-	return send(s.unknownRefEvent(ctx, ref))
+	return future, send(s.unknownRefEvent(ctx, ref))
 }
 
 // unknownRefEvent returns the notice that a followed ref is not in the catalog yet. It suggests similar refs
@@ -114,8 +124,8 @@ func (s *EventHandlers) unknownRefEvent(ctx context.Context, ref catalog.Ref) *a
 	}
 
 	ev.Message = "it is not in the catalog yet; its events are shown when they come"
-	// A nil region means that the caller may view everything.
-	if guard.RegionOf(ctx) == nil {
+	mayViewEverything := guard.RegionOf(ctx) == nil // No region restricts the caller.
+	if mayViewEverything {
 		ev.Message += s.Overview.SimilarRefsHint(ref)
 	}
 	return ev

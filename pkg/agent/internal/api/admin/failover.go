@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // This file supports failover between the members of a group. A client that knows several members calls
@@ -25,7 +26,8 @@ const confirmTimeout = 2 * time.Second
 func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.VersionResponse) {
 	// An agent of another group may ask for the version, but gets no data about the members.
 	caller, _ := guard.From(ctx)
-	if caller.Agent.Site != "" && caller.Agent.Group != s.Config.Group {
+	isAgent := caller.Agent.Site != ""
+	if isAgent && caller.Agent.Group != s.Config.Group {
 		return
 	}
 
@@ -56,35 +58,41 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 		}
 	}
 
-	return wording.Of(s.Node.CheckRoles()) // "" if there is no error
+	return wording.Of(s.Node.CheckRoles()) // Of returns "" for a nil error.
 }
 
-// otherRegistryUser returns another member that can use the same registry as this member. site is empty if
-// there is no such member, or if the call has already been forwarded. worksHere is true if the registry is
-// shared, and this member can use it, too.
-//
-// Both results come from the roster, the list of connected members that the leader distributes.
-func (s *Base) otherRegistryUser(ctx context.Context) (site string, worksHere bool) {
-	for _, m := range s.Node.Roster().Sharing {
-		if m.Site == s.Config.Site {
-			worksHere = true
-		} else if site == "" && !peers.Forwarded(ctx) {
-			site = m.Site
-		}
+// substituteRegistryUser returns the member that should publish in place of this one, because both share a
+// registry that only the other member can use now. It returns "" if there is no such member.
+func (s *Base) substituteRegistryUser(ctx context.Context) string {
+	if peers.Forwarded(ctx) {
+		return "" // A forwarded call is not forwarded again.
 	}
-	return site, worksHere
+
+	// The roster is the list of connected members that the leader distributes. Its field Sharing has those that
+	// share this member's registry and can use it now.
+	users := s.Node.Roster().Sharing
+	worksHere := slices.ContainsFunc(users, func(m tree.Peer) bool { return m.Site == s.Config.Site })
+	if worksHere || len(users) == 0 {
+		return ""
+	}
+	return users[0].Site
 }
 
 // fallbackRegistryUser returns the member to ask after a request to this member's registry has failed, or "" if
 // there is none.
 func (s *PublishHandlers) fallbackRegistryUser(ctx context.Context) string {
-	// A forwarded call is not forwarded again, so site is then empty.
-	if site, _ := s.otherRegistryUser(ctx); site != "" || peers.Forwarded(ctx) {
-		return site
+	if peers.Forwarded(ctx) {
+		return "" // A forwarded call is not forwarded again.
 	}
 
-	// The roster names no such member, so use the results of this member's own probes for a shared registry.
-	// The leader learns those results some seconds later, and its roster may still lack them.
+	for _, m := range s.Node.Roster().Sharing {
+		if m.Site != s.Config.Site {
+			return m.Site
+		}
+	}
+
+	// The roster names no other user of the registry, but it may be some seconds behind. This member probes which
+	// members share its registry, and knows the results before the leader does.
 	for _, m := range s.Node.Roster().Members {
 		if m.Site != s.Config.Site && s.Desired.SharesWith(m.Site) {
 			return m.Site

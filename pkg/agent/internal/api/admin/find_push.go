@@ -42,9 +42,8 @@ func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool
 	return !knowsImage && !peers.Forwarded(ctx)
 }
 
-// ownRegistryError returns an error if this member's registry is down, and the publish should rely on the other
-// registries alone. It returns nil if they are no alternative, even though this member's registry may be down.
-// That is so if no other registry is readable, or if the call was forwarded.
+// ownRegistryError returns an error if this member's registry is down, so that the publish relies on the other
+// registries alone. If no other registry can be asked, it returns nil, and the publish tries this one anyway.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 	isReadable := func(site string) bool { return !s.Remote.IsOffline(site) }
 	hasOther := slices.ContainsFunc(s.Desired.OtherRegistries(), isReadable)
@@ -59,15 +58,11 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 }
 
 // findPush returns another member whose registry has an unpublished push of ref. It returns "" if this member
-// should publish the ref as usual. ownErr is why this member's registry can't be used, or nil.
+// should publish the ref as usual. ownErr is why this member's registry can't be used, or nil. mayWait is true
+// if there is still time to wait for a member that is restarting.
 //
-// It fails with a silentMemberError if the push is likely to be in a registry that can't be asked. There are
-// three such cases:
-//
-//  1. The registry that the caller intended to use is down: the caller has failed over to this member, or
-//     ownErr is set.
-//  2. The tag is a moving tag, which has had several images, and another registry has just failed.
-//  3. A member may be restarting, and mayWait allows waiting for it.
+// It fails with a silentMemberError if the push is likely to be in a registry that can't be asked. The publish
+// then waits, and tries again.
 func (s *PublishHandlers) findPush(
 	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error, mayWait bool,
 ) (site string, err error) {
@@ -76,67 +71,101 @@ func (s *PublishHandlers) findPush(
 		return "", nil
 	}
 
-	// Look for another registry that reports a push.
-	intendedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range lookups {
 		found := l.Answer.GetFound()
 		if l.Err != nil || found == promotion.FoundNothing {
 			continue
 		}
-		if intendedIsDown {
-			// The intended registry is down, so take any push that was found.
-			return l.Site, nil
+		if isIntendedRegistryDown(req, ownErr) {
+			return l.Site, nil // Take any push that was found.
 		}
 		if found == promotion.FoundNew {
 			return s.siteUnlessPushedHere(ctx, ref, l.Site), nil
 		}
 	}
 
-	// A member may have published the push in the meantime, so update the catalog before reading the record.
+	// A member may have published the push in the meantime, so update the catalog before judging by it.
 	if err := s.Router.Sync(ctx); err != nil {
 		return "", err
 	}
+	return "", s.ruleOutHiddenPush(ctx, req, ref, lookups, ownErr, mayWait)
+}
 
-	// No other registry that answered has a push to publish. Test the three cases in which a silent registry
-	// may have the push.
+// isIntendedRegistryDown reports whether the registry that the caller intended to use is down. Either the caller
+// has failed over to this member, or this member's registry has the error ownErr.
+func isIntendedRegistryDown(req *adminv1.PublishRequest, ownErr error) bool {
+	return req.GetFailover() || ownErr != nil
+}
+
+// ruleOutHiddenPush is the last step of findPush, after no other registry has reported a push to publish. It
+// returns a silentMemberError if the caller's push is likely to be hidden in a silent registry.
+func (s *PublishHandlers) ruleOutHiddenPush(
+	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, lookups []*remote.Lookup, ownErr error, mayWait bool,
+) error {
 	_, rec := s.Desired.Record(ref)
-	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
-
-	// Case 1 does not apply if the caller skips offline sites and the tag has never moved. Such a caller
-	// accepts the published image.
-	acceptsPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
-	mayBeInIntendedRegistry := intendedIsDown && !acceptsPublished
-
-	// Case 2: a new push of a moving tag may be in a registry that has just failed.
-	mayBeInFailedRegistry := isMovingTag && slices.ContainsFunc(lookups, s.hasJustFailed)
-
-	// Case 3: a member that may be restarting is worth waiting for.
-	restartingIndex := slices.IndexFunc(lookups, func(l *remote.Lookup) bool {
-		// If the tag has never moved, and was published after the member became silent, the published image is
-		// the caller's push. Any other tag may have been pushed again at the silent member.
-		isCallersPush := !isMovingTag && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site))
-		return mayWait && !isCallersPush && s.mayBeRestarting(l)
-	})
-	mayBeInRestartingMember := restartingIndex >= 0
-	if !mayBeInIntendedRegistry && !mayBeInFailedRegistry && !mayBeInRestartingMember {
-		return "", nil
+	mayBeInFailedRegistry := s.mayBeInFailedRegistry(req, rec, lookups, ownErr)
+	restartingSite := ""
+	if mayWait {
+		restartingSite = s.restartingSiteWithPush(rec, lookups)
+	}
+	if !mayBeInFailedRegistry && restartingSite == "" {
+		return nil
 	}
 
-	// If this member's own registry has a push, it counts as the caller's push, and the silent registries do
-	// not matter.
+	// A push in this member's own registry counts as the caller's push, so the silent registries do not matter.
 	if ownErr == nil {
-		if pushed, err := s.hasPushHere(ctx, ref); pushed || err != nil {
-			return "", err
+		isPushedHere, err := s.hasPushHere(ctx, ref)
+		if err != nil {
+			return err
+		}
+		if isPushedHere {
+			return nil
 		}
 	}
 
-	// A silentMemberError makes the caller wait and try again. Case 3 needs no further check, but cases 1 and 2
-	// do.
-	if mayBeInRestartingMember {
-		return "", &silentMemberError{site: lookups[restartingIndex].Site}
+	if restartingSite != "" {
+		return &silentMemberError{site: restartingSite}
 	}
 	ownLookup := &remote.Lookup{Site: s.Config.Site, Err: ownErr}
-	return "", s.checkSilentRegistries(ref, append(lookups, ownLookup))
+	return s.checkSilentRegistries(ref, append(lookups, ownLookup))
+}
+
+// mayBeInFailedRegistry reports whether there is reason to suspect the caller's push in a registry that is down.
+// rec is the current record of the tag, and may be nil.
+func (s *PublishHandlers) mayBeInFailedRegistry(
+	req *adminv1.PublishRequest, rec *catalogv1.Record, lookups []*remote.Lookup, ownErr error,
+) bool {
+	// A new push of a moving tag may have reached any registry that has just failed.
+	if isMovingTag(rec) && slices.ContainsFunc(lookups, s.hasJustFailed) {
+		return true
+	}
+
+	// A caller who skips offline sites accepts the published image of a tag that has never moved.
+	if req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec) {
+		return false
+	}
+	return isIntendedRegistryDown(req, ownErr)
+}
+
+// restartingSiteWithPush returns a member that may be restarting and may have the caller's push, or "" if there
+// is none. rec is the current record of the tag, and may be nil.
+func (s *PublishHandlers) restartingSiteWithPush(rec *catalogv1.Record, lookups []*remote.Lookup) string {
+	for _, l := range lookups {
+		// If the tag has never moved, and was published after the member became silent, the published image is
+		// the caller's push. Any other tag may have been pushed again at the silent member.
+		if !isMovingTag(rec) && rec.GetPublishedAt().AsTime().After(s.Remote.DownSinceOrNow(l.Site)) {
+			continue
+		}
+		if s.mayBeRestarting(l) {
+			return l.Site
+		}
+	}
+	return ""
+}
+
+// isMovingTag reports whether a tag is published and has had several images, as "latest" has.
+func isMovingTag(rec *catalogv1.Record) bool {
+	return catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
 }
 
 // mayBeRestarting reports whether a member became silent so recently that it is worth waiting for its answer.
@@ -180,6 +209,7 @@ func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (boo
 // checkSilentRegistries returns a silentMemberError if the caller's push may be in a registry that could not
 // be asked. lookups must include an entry for this member.
 func (s *PublishHandlers) checkSilentRegistries(ref catalog.Ref, lookups []*remote.Lookup) error {
+	// Several members can share one storage, and an answer from any of them covers it.
 	answeredStorages := map[string]bool{}
 	for _, l := range lookups {
 		if l.Err == nil {
@@ -200,7 +230,8 @@ func (s *PublishHandlers) checkSilentRegistries(ref catalog.Ref, lookups []*remo
 		//   - It was published at most maxPushToPublishDelay before the silent registry failed, or later.
 		earliest := s.Remote.DownSinceOrNow(l.Site).Add(-maxPushToPublishDelay)
 		isRecent := rec.GetPublishedAt().AsTime().After(earliest)
-		if !originAnswers || !isRecent {
+		publishedIsCallersPush := originAnswers && isRecent
+		if !publishedIsCallersPush {
 			return &silentMemberError{site: l.Site, finalErr: unknownPushError(l, ref, rec)}
 		}
 	}
@@ -226,7 +257,9 @@ func (s *PublishHandlers) IsPushed(ctx context.Context, ref catalog.Ref) bool {
 	_ = s.Router.Sync(ctx)
 
 	return slices.ContainsFunc(lookups, func(l *remote.Lookup) bool {
-		return l.Answer.GetDigest() != "" || l.Answer.GetTarget() != nil
+		hasPush := l.Answer.GetDigest() != ""
+		hasImage := l.Answer.GetTarget() != nil
+		return hasPush || hasImage
 	})
 }
 

@@ -53,68 +53,30 @@ func (s *GroupHandlers) forgetGroup(
 	ctx context.Context, req *adminv1.ForgetGroupRequest, actor string,
 ) (*adminv1.ForgetGroupResponse, error) {
 	group := strings.TrimSuffix(req.GetGroup(), "/")
-	resp := &adminv1.ForgetGroupResponse{}
-	var sites []identity.ID
-	for _, g := range s.Node.Subtree(group) {
-		resp.Groups = append(resp.Groups, g.GetPath())
-		for _, m := range g.GetSites() {
-			resp.Sites = append(resp.Sites, m.GetSite())
-			sites = append(sites, identity.ID{Group: g.GetPath(), Site: m.GetSite()})
-		}
-	}
-	slices.Sort(resp.GetSites())
-
-	if group == s.Config.Group {
-		return nil, status.Errorf(codes.FailedPrecondition,
-			"%s is the group of this agent, which can forget only groups below it", group)
-	}
-	if len(resp.GetGroups()) == 0 {
-		return nil, status.Errorf(codes.NotFound, "no group %q is known here; 'fanoutctl tree' lists them", group)
-	}
-
-	// Gone fails unless the group and all groups below it are known to be unreachable.
-	if err := s.Node.Gone(group); err != nil {
+	groups, sites := s.groupsAndSitesWithin(group)
+	if err := s.checkForgettable(group, groups); err != nil {
 		return nil, err
 	}
+	skips := s.rolloutSkipsFor(groups)
 
-	skips := s.rolloutSkipsFor(resp.GetGroups())
-	for _, skip := range skips {
-		if !slices.Contains(resp.GetRollouts(), skip.GetId()) {
-			resp.Rollouts = append(resp.Rollouts, skip.GetId())
-		}
-	}
+	// If the fabric has a CA of its own, headquarters must revoke the certificates of the sites. It would keep
+	// renewing them otherwise, because it takes an unknown group for one that has just joined.
+	mustRevoke := s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
 
-	// If the fabric has a CA of its own, headquarters must also revoke the certificates of the sites. It would
-	// keep renewing them otherwise, because it takes an unknown group for one that has just joined.
-	// resp.Revoked holds this decision, and the revocation follows below.
-	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
+	resp := newForgetGroupResponse(groups, sites, skips, mustRevoke)
 	if req.GetDryRun() {
 		return resp, nil
 	}
 
-	// The next group on the route must forget the group first. Otherwise its reports would make the group
-	// known here again.
-	if t, ok := s.Node.Toward(group); ok {
-		_, err := s.Router.Child(t.Group).ForgetGroup(peers.OnBehalf(ctx, actor),
-			&adminv1.ForgetGroupRequest{Group: group})
-		if code := status.Code(err); code != codes.OK && code != codes.NotFound {
-			return nil, status.Errorf(code, "%s, between here and %s: %s", t.Group, group, wording.Of(err))
-		}
+	if err := s.forgetOnRoute(ctx, group, actor); err != nil {
+		return nil, err
 	}
-
 	// Revoke while the sites are still known, so that the command can be repeated after a failure.
-	if resp.GetRevoked() {
-		// Include the former members of the groups, since nobody will report them again.
-		for id := range s.Issuer.RemovedSites(group) {
-			if err := s.revokeSites(ctx, []identity.ID{id}, actor); err != nil {
-				return nil, err
-			}
-		}
-		if err := s.revokeSites(ctx, sites, actor); err != nil {
+	if mustRevoke {
+		if err := s.revokeForgottenSites(ctx, group, sites, actor); err != nil {
 			return nil, err
 		}
 	}
-
 	for _, skip := range skips {
 		change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: skip}}
 		if err := s.Node.Change(ctx, actor, change); err != nil {
@@ -129,6 +91,77 @@ func (s *GroupHandlers) forgetGroup(
 	s.Events.Normal("GroupForgotten", noRef, fmt.Sprintf("%s, with %s, by %s",
 		strings.Join(resp.GetGroups(), ", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
+}
+
+// groupsAndSitesWithin returns a group and the groups below it, and all their sites.
+func (s *GroupHandlers) groupsAndSitesWithin(group string) (groups []string, sites []identity.ID) {
+	for _, g := range s.Node.Subtree(group) {
+		groups = append(groups, g.GetPath())
+		for _, m := range g.GetSites() {
+			sites = append(sites, identity.ID{Group: g.GetPath(), Site: m.GetSite()})
+		}
+	}
+	return groups, sites
+}
+
+// checkForgettable returns an error unless this agent may forget a group. knownGroups are the groups that are
+// known at or below it.
+func (s *GroupHandlers) checkForgettable(group string, knownGroups []string) error {
+	if group == s.Config.Group {
+		return status.Errorf(codes.FailedPrecondition,
+			"%s is the group of this agent, which can forget only groups below it", group)
+	}
+	if len(knownGroups) == 0 {
+		return status.Errorf(codes.NotFound, "no group %q is known here; 'fanoutctl tree' lists them", group)
+	}
+
+	// Gone fails unless the group and all groups below it are known to be unreachable.
+	return s.Node.Gone(group)
+}
+
+// newForgetGroupResponse lists the groups, sites and rollouts that the call affects.
+func newForgetGroupResponse(
+	groups []string, sites []identity.ID, skips []*catalogv1.SteerRollout, revoked bool,
+) *adminv1.ForgetGroupResponse {
+	resp := &adminv1.ForgetGroupResponse{Groups: groups, Revoked: revoked}
+	for _, id := range sites {
+		resp.Sites = append(resp.Sites, id.Site)
+	}
+	slices.Sort(resp.Sites)
+
+	for _, skip := range skips {
+		if !slices.Contains(resp.Rollouts, skip.GetId()) {
+			resp.Rollouts = append(resp.Rollouts, skip.GetId())
+		}
+	}
+	return resp
+}
+
+// forgetOnRoute makes the next group on the route to group forget it, if there is such a route. That must happen
+// first. Otherwise the next group's reports would make the group known here again.
+func (s *GroupHandlers) forgetOnRoute(ctx context.Context, group, actor string) error {
+	next, hasRoute := s.Node.Toward(group)
+	if !hasRoute {
+		return nil
+	}
+
+	_, err := s.Router.Child(next.Group).ForgetGroup(peers.OnBehalf(ctx, actor), &adminv1.ForgetGroupRequest{Group: group})
+	code := status.Code(err)
+	if code == codes.OK || code == codes.NotFound {
+		return nil // Either way, the next group no longer knows the group.
+	}
+	return status.Errorf(code, "%s, between here and %s: %s", next.Group, group, wording.Of(err))
+}
+
+// revokeForgottenSites revokes the certificates of sites, which are the current members of group and of the
+// groups below it. It also revokes those of the former members, since nobody will report them again.
+func (s *GroupHandlers) revokeForgottenSites(ctx context.Context, group string, sites []identity.ID, actor string) error {
+	for former := range s.Issuer.RemovedSites(group) {
+		if err := s.revokeSites(ctx, []identity.ID{former}, actor); err != nil {
+			return err
+		}
+	}
+	return s.revokeSites(ctx, sites, actor)
 }
 
 // revokeSites revokes all certificates that have been issued to the given sites so far.

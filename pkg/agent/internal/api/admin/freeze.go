@@ -31,65 +31,89 @@ func (s *GroupHandlers) SetFreeze(
 		return nil, err
 	}
 
-	group := s.Config.Group
 	req.Group = strings.TrimRight(req.GetGroup(), "/")
-	if req.GetGroup() != "" && req.GetGroup() != group {
+	switch {
+	case req.GetGroup() != "" && req.GetGroup() != s.Config.Group:
 		return s.setFreezeBelow(ctx, req, actor)
+	case req.GetException() != nil:
+		return s.addFreezeException(ctx, req, actor)
+	case req.GetThaw():
+		return s.thawOwnGroup(ctx, actor)
+	default:
+		return s.freezeOwnGroup(ctx, req, actor)
 	}
+}
 
-	if exception := req.GetException(); exception != nil {
-		change := &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: exception}}
-		if err := s.Node.Change(ctx, actor, change); err != nil {
-			return nil, membershipStatus(err)
-		}
-		return &adminv1.SetFreezeResponse{Freeze: s.Node.Catalog().Freeze()}, nil
+// addFreezeException adds the exception in a request to this group's freeze.
+func (s *GroupHandlers) addFreezeException(
+	ctx context.Context, req *adminv1.SetFreezeRequest, actor string,
+) (*adminv1.SetFreezeResponse, error) {
+	change := &catalogv1.Change{Kind: &catalogv1.Change_AddFreezeException{AddFreezeException: req.GetException()}}
+	if err := s.Node.Change(ctx, actor, change); err != nil {
+		return nil, membershipStatus(err)
 	}
+	return &adminv1.SetFreezeResponse{Freeze: s.Node.Catalog().Freeze()}, nil
+}
 
-	// A change without a freeze thaws the group.
-	set := &catalogv1.SetFreeze{}
-	if !req.GetThaw() {
-		set.Freeze = &catalogv1.Freeze{Group: group, Reason: req.GetReason(), By: actor, Until: req.GetUntil()}
+// freezeOwnGroup freezes this agent's group.
+func (s *GroupHandlers) freezeOwnGroup(
+	ctx context.Context, req *adminv1.SetFreezeRequest, actor string,
+) (*adminv1.SetFreezeResponse, error) {
+	freeze := &catalogv1.Freeze{Group: s.Config.Group, Reason: req.GetReason(), By: actor, Until: req.GetUntil()}
+	if _, err := s.Node.ChangeOrReason(ctx, actor, setFreezeChange(freeze)); err != nil {
+		return nil, changeStatus(err)
 	}
+	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason", req.GetReason())
+
+	// Prefer the catalog's copy of the new freeze, because only that copy has the start time. But a member that
+	// is not the leader may still have the previous freeze.
+	if stored := s.Node.Catalog().Freeze(); isSameFreeze(stored, freeze) {
+		freeze = stored
+	}
+	return &adminv1.SetFreezeResponse{Freeze: freeze, Shorter: s.shorterFreezes(freeze)}, nil
+}
+
+// thawOwnGroup ends the freeze of this agent's group. The response says whether a freeze was still in effect, and
+// lists the freezes of the groups above, which continue to apply.
+func (s *GroupHandlers) thawOwnGroup(ctx context.Context, actor string) (*adminv1.SetFreezeResponse, error) {
+	group := s.Config.Group
 	before := s.Node.Catalog().Freeze()
 
 	// Refuse a thaw until the group has a catalog, because the thaw would not last. A group that has lost its
 	// data gets its freeze back from its parent with each new connection.
 	awaitsCatalog := !s.Config.Headquarters() && s.Node.Catalog().Position().GetEpoch() == ""
-	if req.GetThaw() && awaitsCatalog {
+	if awaitsCatalog {
 		return nil, status.Errorf(codes.Unavailable, "%s has no catalog yet, and its parent may still return a freeze that it "+
 			"has lost; thaw it when it has connected", group)
 	}
 
-	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor,
-		&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: set}})
+	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor, setFreezeChange(nil))
 	if err != nil {
 		return nil, changeStatus(err)
 	}
+	wasRemoved := unchangedReason == ""
+	hadExpired := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
 
-	if req.GetThaw() {
-		hadExpired := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
-		s.Logger.Info("the group was thawed", "actor", actor)
-		if unchangedReason == "" {
-			s.Events.Normal("Thawed", noRef, group+", by "+actor)
-		}
-
-		// Report the freezes of the groups above, which still apply. The group's own freeze is filtered out,
-		// because a member that is not the leader may not have received the thaw yet.
-		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group }
-		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
-		return &adminv1.SetFreezeResponse{Thawed: unchangedReason == "" && !hadExpired, Above: above}, nil
+	s.Logger.Info("the group was thawed", "actor", actor)
+	if wasRemoved {
+		s.Events.Normal("Thawed", noRef, group+", by "+actor)
 	}
 
-	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
-		req.GetReason())
+	// Filter out the group's own freeze, because a member that is not the leader may not have received the thaw
+	// yet.
+	isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group }
+	above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
+	return &adminv1.SetFreezeResponse{Thawed: wasRemoved && !hadExpired, Above: above}, nil
+}
 
-	// Prefer the catalog's copy of the new freeze, because only that copy has the start time. But a member that
-	// is not the leader may still have the previous freeze, so compare the end times.
-	stored := s.Node.Catalog().Freeze()
-	if stored.GetUntil().AsTime().Equal(set.Freeze.GetUntil().AsTime()) {
-		set.Freeze = stored
-	}
-	return &adminv1.SetFreezeResponse{Freeze: set.Freeze, Shorter: s.shorterFreezes(set.Freeze)}, nil
+// setFreezeChange returns the catalog change that sets the group's freeze. A nil freeze thaws the group.
+func setFreezeChange(freeze *catalogv1.Freeze) *catalogv1.Change {
+	return &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze}}}
+}
+
+// isSameFreeze compares two freezes of one group by their end times. Two nil freezes are the same, too.
+func isSameFreeze(x, y *catalogv1.Freeze) bool {
+	return x.GetUntil().AsTime().Equal(y.GetUntil().AsTime())
 }
 
 // setFreezeBelow forwards a request to freeze or thaw a group below this one.
@@ -135,15 +159,19 @@ func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, wan
 	changed, stop := s.Node.Watch()
 	defer stop()
 
-	for snap := s.Node.Catalog(); snap.Level() >= feature.FreezeMemory; snap = s.Node.Catalog() {
+	for {
+		snap := s.Node.Catalog()
+		if snap.Level() < feature.FreezeMemory {
+			return
+		}
+
 		var stored *catalogv1.Freeze
 		for _, f := range snap.FreezesBelow() {
 			if f.GetGroup() == group {
 				stored = f
 			}
 		}
-		// Freezes are compared by their end times. Two nil freezes are equal, too.
-		if stored.GetUntil().AsTime().Equal(want.GetUntil().AsTime()) {
+		if isSameFreeze(stored, want) {
 			return
 		}
 
@@ -158,45 +186,36 @@ func (s *GroupHandlers) awaitFreezeStored(ctx context.Context, group string, wan
 // shorterFreezes counts the refs for which a freeze ends early, because their policy limits how long they can
 // be frozen. It returns one entry for each such limit, the shortest first. A ref counts only if the frozen group,
 // or a group below it, serves the tag.
-//
-// Headquarters takes the limit from the current policy, because the next change of a tag will carry that limit.
-// Any other group takes it from each record, which has the limit from the time when it was written.
 func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1.SetFreezeResponse_Shorter) {
-	duration := freeze.GetUntil().AsTime().Sub(freeze.GetSince().AsTime())
-	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
+	since := freeze.GetSince().AsTime()
+	duration := freeze.GetUntil().AsTime().Sub(since)
+	endsEarly := func(limit time.Duration) bool { return limit > 0 && limit < duration } // 0 means no limit.
+
 	snap := s.Node.Catalog()
-	groups := []string{freeze.GetGroup()}
+	frozenGroups := []string{freeze.GetGroup()}
 	for _, g := range s.Node.Subtree(freeze.GetGroup()) {
-		groups = append(groups, g.GetPath())
+		frozenGroups = append(frozenGroups, g.GetPath())
 	}
 
+	byLimit := map[time.Duration]*adminv1.SetFreezeResponse_Shorter{}
 	for repo := range snap.Repositories("**") {
 		policyLimit := snap.PolicyFor(repo).GetMaxFreeze().AsDuration()
-		policyShortensFreeze := policyLimit > 0 && policyLimit < duration
-		if s.Config.Headquarters() && !policyShortensFreeze {
-			continue
+		if s.Config.Headquarters() && !endsEarly(policyLimit) {
+			continue // At headquarters, this limit applies to all records of the repository.
 		}
-
-		subscribedGroups := slices.DeleteFunc(slices.Clone(groups), func(group string) bool {
-			return !s.Overview.Subscribes(group, repo)
-		})
-		if len(subscribedGroups) == 0 {
+		subscribers := s.subscribersAmong(frozenGroups, repo)
+		if len(subscribers) == 0 {
 			continue
 		}
 
 		for rec := range snap.Repository(repo) {
-			limit := rec.GetMaxFreeze().AsDuration()
-			if s.Config.Headquarters() {
-				limit = policyLimit
-			}
-			servesTag := func(group string) bool { return catalog.ShownBy(rec, group) != "" }
-			if limit <= 0 || limit >= duration || !slices.ContainsFunc(subscribedGroups, servesTag) {
+			limit := s.freezeLimit(rec, policyLimit)
+			if !endsEarly(limit) || !isServedByAny(rec, subscribers) {
 				continue
 			}
-
 			if byLimit[limit] == nil {
 				byLimit[limit] = &adminv1.SetFreezeResponse_Shorter{
-					Until:   timestamppb.New(freeze.GetSince().AsTime().Add(limit)),
+					Until:   timestamppb.New(since.Add(limit)),
 					Example: catalog.RefOf(rec).String(),
 				}
 			}
@@ -208,4 +227,34 @@ func (s *GroupHandlers) shorterFreezes(freeze *catalogv1.Freeze) (out []*adminv1
 		out = append(out, byLimit[limit])
 	}
 	return out
+}
+
+// freezeLimit returns how long the tag of a record can be frozen. Headquarters takes the limit of the current
+// policy, because the next change of the tag will carry that limit. Any other group takes it from the record,
+// which has the limit from the time when it was written.
+func (s *GroupHandlers) freezeLimit(rec *catalogv1.Record, policyLimit time.Duration) time.Duration {
+	if s.Config.Headquarters() {
+		return policyLimit
+	}
+	return rec.GetMaxFreeze().AsDuration()
+}
+
+// subscribersAmong returns those of the given groups that subscribe to a repository.
+func (s *GroupHandlers) subscribersAmong(groups []string, repo string) (subscribers []string) {
+	for _, group := range groups {
+		if s.Overview.Subscribes(group, repo) {
+			subscribers = append(subscribers, group)
+		}
+	}
+	return subscribers
+}
+
+// isServedByAny reports whether a record gives any of the groups an image under its tag.
+func isServedByAny(rec *catalogv1.Record, groups []string) bool {
+	for _, group := range groups {
+		if catalog.ShownBy(rec, group) != "" {
+			return true
+		}
+	}
+	return false
 }

@@ -29,35 +29,38 @@ func (s *CatalogHandlers) GroupConfigs(
 func (s *SettingsHandlers) previewGroupConfigs(
 	ctx context.Context, change *settingsChange, configs *catalogv1.GroupConfigs,
 ) {
-	change.warn(faults.FabricOf(change.draft.Result(), s.Config.Group).GroupConfigs(configs)...)
+	// Look for faults in the tree as it will be after the change, and in the settings for fetching on demand.
+	fabricAfter := faults.FabricOf(change.draft.Result(), s.Config.Group)
+	change.warn(fabricAfter.GroupConfigs(configs)...)
 	change.warn(faults.OnDemand(configs, s.Node.Health().Sites)...)
 
+	// Effects needs the blobs of each record to count the bytes that a group would fetch.
 	blobsOf := func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
 		for _, t := range catalog.Content(r) {
 			blobs = append(blobs, s.Content.Survey(ctx, r.GetRepository(), t.Descriptor).Blobs...)
 		}
 		return blobs
 	}
-	effects, skipped := desired.Effects(change.before, configs, blobsOf)
+	effects, skippedGroups := desired.Effects(change.before, configs, blobsOf)
 	for _, e := range effects {
 		out := &adminv1.GroupEffect{
 			Groups:       e.Groups,
 			Fetched:      e.Fetched,
 			FetchedBytes: e.Bytes,
 			Removed:      e.Removed,
-			// Unfollowed counts the tags that stay in the registries, but no longer follow headquarters.
+			// These tags are left in the registries, but no longer follow headquarters.
 			Left: e.Unfollowed,
 		}
 
-		// Waits is the reason why the removals would wait for approval, and is empty if they would not.
+		// Unless the documents allow removals, those may have to wait for approval. Waits is then the reason.
 		if !configs.GetAllowRemovals() {
 			out.Waits = causes.SubscriptionWaits(e.Loss).GetSummary()
 		}
 		change.effects = append(change.effects, out)
 	}
 
-	if len(skipped) > 0 {
+	if len(skippedGroups) > 0 {
 		const maxListedGroups = 5
-		change.warn("the catalog is too large to compute what would change at " + phrase.List(skipped, maxListedGroups))
+		change.warn("the catalog is too large to compute what would change at " + phrase.List(skippedGroups, maxListedGroups))
 	}
 }

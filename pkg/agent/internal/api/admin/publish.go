@@ -174,7 +174,7 @@ func (s *PublishHandlers) publishTag(
 	}
 
 	// If this member can't use its registry, but another member that shares it can, let that member publish.
-	if other, worksHere := s.otherRegistryUser(ctx); other != "" && !worksHere {
+	if other := s.substituteRegistryUser(ctx); other != "" {
 		// If the call fails, continue below and try to publish the tag here. The roster may come from a leader
 		// that has just died, and other may be that leader.
 		if from, err := callPublishAt(other); err == nil {
