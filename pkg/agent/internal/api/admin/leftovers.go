@@ -25,6 +25,7 @@ import (
 func (s *CatalogHandlers) removeLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
+	// Refuse a caller that can't be identified, before anything else is checked.
 	if _, err := s.actor(ctx); err != nil {
 		return nil, err
 	}
@@ -34,8 +35,9 @@ func (s *CatalogHandlers) removeLeftovers(
 		}
 	}
 
-	// The leader has sent this request to a single member. See removeGroupLeftovers.
-	if req.GetHere() && req.GetGroup() == s.Config.Group && peers.Forwarded(ctx) {
+	// The leader uses the same call to ask a single member (see removeGroupLeftovers).
+	isFromLeader := req.GetHere() && req.GetGroup() == s.Config.Group && peers.Forwarded(ctx)
+	if isFromLeader {
 		return s.removeOwnLeftovers(ctx, req)
 	}
 
@@ -49,15 +51,21 @@ func (s *CatalogHandlers) removeLeftovers(
 // checkReportsLeftovers returns an error if a site of the group has an agent that is too old to report and
 // remove leftovers. It does not check headquarters, whose sites report no leftovers in any version.
 func (s *CatalogHandlers) checkReportsLeftovers(group string) error {
-	if grouppath.Parent(group) == "" {
+	isHeadquarters := grouppath.Parent(group) == ""
+	if isHeadquarters {
 		return nil
 	}
 
 	for _, h := range s.Node.Health().Sites {
-		// Below headquarters, a site that delivers images omits the leftovers from its report only if its
-		// agent is too old.
-		delivers := h.GetGroup() == group && h.GetRegistryType() != "none" && h.GetRevision() > 0
-		if delivers && h.GetLeftovers() == nil {
+		if h.GetGroup() != group {
+			continue
+		}
+
+		// A site that has a registry and a catalog omits the leftovers from its report only if its agent is too
+		// old.
+		hasRegistry := h.GetRegistryType() != "none"
+		hasCatalog := h.GetRevision() > 0
+		if hasRegistry && hasCatalog && h.GetLeftovers() == nil {
 			return status.Errorf(codes.FailedPrecondition, "the agent of %s is too old to remove leftover tags; upgrade it",
 				h.GetSite())
 		}
@@ -71,16 +79,7 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
 	group := s.Config.Group
-	req = &adminv1.AllowDeletionsRequest{Group: group, Refs: req.GetRefs(), Here: true}
-	removeAt := func(site string) (*adminv1.AllowDeletionsResponse, error) {
-		if site == s.Config.Site {
-			return s.removeOwnLeftovers(ctx, req)
-		}
-
-		// Mark the call as already allowed. The user has passed the access check for this group, but the other
-		// members may not know the user's role.
-		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.WithPriorPermission(ctx, actor), actor), req)
-	}
+	memberReq := &adminv1.AllowDeletionsRequest{Group: group, Refs: req.GetRefs(), Here: true}
 
 	var removed uint32
 	var failures []string
@@ -88,7 +87,7 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 		if m.GetRemoved() || m.GetRegistryType() == "none" {
 			continue
 		}
-		resp, err := removeAt(m.GetSite())
+		resp, err := s.removeLeftoversAt(ctx, m.GetSite(), memberReq, actor)
 		if err != nil {
 			failures = append(failures, m.GetSite()+": "+wording.Of(err))
 		}
@@ -107,6 +106,20 @@ func (s *CatalogHandlers) removeGroupLeftovers(
 
 	s.Events.Normal("DeletionsAllowed", noRef, fmt.Sprintf("%d, by %s", removed, actor))
 	return &adminv1.AllowDeletionsResponse{Group: group, Settled: removed}, nil
+}
+
+// removeLeftoversAt removes the leftovers of one member, which may be this one.
+func (s *CatalogHandlers) removeLeftoversAt(
+	ctx context.Context, site string, req *adminv1.AllowDeletionsRequest, actor string,
+) (*adminv1.AllowDeletionsResponse, error) {
+	if site == s.Config.Site {
+		return s.removeOwnLeftovers(ctx, req)
+	}
+
+	// Mark the call as already allowed. The user has passed the access check for this group, but the other
+	// members may not know the user's role.
+	allowedCtx := guard.WithPriorPermission(ctx, actor)
+	return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(allowedCtx, actor), req)
 }
 
 // removeOwnLeftovers removes the leftovers from this site's registry.

@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/traffic"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // LinkHandlers implement the calls that report the traffic on links and manage their budgets. A link is the
@@ -41,27 +42,35 @@ func (s *LinkHandlers) Links(ctx context.Context, req *adminv1.LinksRequest) (*a
 	}
 
 	resp, err := route.AtLeader(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Links,
-		func(ctx context.Context) (*adminv1.LinksResponse, error) {
-			topGroup := cmp.Or(req.GetGroup(), s.Config.Group)
-			health := s.Node.Health()
-			if health.Group(topGroup) == nil && !grouppath.Within(s.Config.Group, topGroup) {
-				return nil, s.Overview.UnknownGroup(health, topGroup)
-			}
-
-			// Callers share a cached answer, so that many readers cause no extra traffic on the links. A call
-			// from a group above (s.Tunnel) skips the cache, because that group has a cache of its own.
-			gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, topGroup, req) }
-			if s.Tunnel {
-				return gather(), nil
-			}
-			return s.Traffic.CachedAnswer(ctx, req, gather)
-		})
+		func(ctx context.Context) (*adminv1.LinksResponse, error) { return s.linksAtLeader(ctx, req, actor) })
 	if route.IsNoLeader(err) {
 		resp = s.Traffic.Part(req)
 		resp.Absent = append(resp.Absent, &adminv1.Absent{Group: s.Config.Group, Reason: wording.Of(err)})
 		return resp, nil
 	}
 	return resp, err
+}
+
+// linksAtLeader answers a request at the leader, from a cache if possible.
+func (s *LinkHandlers) linksAtLeader(
+	ctx context.Context, req *adminv1.LinksRequest, actor string,
+) (*adminv1.LinksResponse, error) {
+	topGroup := cmp.Or(req.GetGroup(), s.Config.Group)
+	health := s.Node.Health()
+
+	// A group above can ask for its whole subtree. It is a valid name, although it does not report to this group.
+	isOwnOrAbove := grouppath.Within(s.Config.Group, topGroup)
+	if health.Group(topGroup) == nil && !isOwnOrAbove {
+		return nil, s.Overview.UnknownGroup(health, topGroup)
+	}
+
+	// Callers share a cached answer, so that many of them cause no extra traffic on the links. A call from a group
+	// above (s.Tunnel) skips the cache, because that group has a cache of its own.
+	gather := func() *adminv1.LinksResponse { return s.gatherLinks(ctx, actor, topGroup, req) }
+	if s.Tunnel {
+		return gather(), nil
+	}
+	return s.Traffic.CachedAnswer(ctx, req, gather)
 }
 
 // gatherLinks collects and merges the traffic data of the agents in topGroup and below it. It also asks
@@ -72,30 +81,39 @@ func (s *LinkHandlers) gatherLinks(
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
 
-	// Headquarters has no link to a parent, so its members are not asked.
-	askMember := func(*treev1.SiteHealth) bool {
-		return grouppath.Within(s.Config.Group, topGroup) && !s.Config.Headquarters()
+	// The members are asked only if this group's own link is requested. Headquarters has no such link.
+	includesOwnLink := grouppath.Within(s.Config.Group, topGroup) && !s.Config.Headquarters()
+	askMember := func(*treev1.SiteHealth) bool { return includesOwnLink }
+	askGroup := func(group string) bool {
+		isRequested := grouppath.Within(group, topGroup)
+		isOnRoute := grouppath.Within(topGroup, group)
+		return isRequested || isOnRoute
 	}
-	askGroup := func(group string) bool { return grouppath.Within(group, topGroup) || grouppath.Within(topGroup, group) }
 	answers, absent := route.Each(ctx, s.Router, actor, askMember, askGroup,
 		func(ctx context.Context, c adminv1.AdminServiceClient, group string) (*adminv1.LinksResponse, error) {
-			return c.Links(ctx, &adminv1.LinksRequest{Group: topGroup, Here: group == s.Config.Group, Day: req.GetDay()})
+			// A member answers only for itself, and a group below for its whole subtree.
+			isMember := group == s.Config.Group
+			return c.Links(ctx, &adminv1.LinksRequest{Group: topGroup, Here: isMember, Day: req.GetDay()})
 		})
 
 	health := s.Node.Health()
 	parts := append([]*adminv1.LinksResponse{s.Traffic.Part(req)}, answers...)
 	resp := s.Traffic.Merge(topGroup, health.Groups, parts, absent)
 
-	// A group is fetching if its carrier, the member that uses the link, has content left to fetch.
+	limits := budgets.NewLimits(s.Node.Catalog(), s.Config.Group, health.Groups)
+	traffic.AddRoutes(resp.Links, limits, fetchingGroups(health), s.Env.Now())
+	route.SortAbsent(resp.Absent)
+	return resp
+}
+
+// fetchingGroups returns the set of groups whose carrier has content left to fetch. The carrier is the member
+// that fetches content over the link for its group.
+func fetchingGroups(health tree.HealthView) map[string]bool {
 	isFetching := map[string]bool{}
 	for _, h := range health.Sites {
 		if h.GetBytesLeft() > 0 && health.Group(h.GetGroup()).GetCarrier() == h.GetSite() {
 			isFetching[h.GetGroup()] = true
 		}
 	}
-	limits := budgets.NewLimits(s.Node.Catalog(), s.Config.Group, health.Groups)
-	traffic.AddRoutes(resp.Links, limits, isFetching, s.Env.Now())
-
-	route.SortAbsent(resp.Absent)
-	return resp
+	return isFetching
 }

@@ -63,13 +63,14 @@ func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.Pub
 	if err != nil {
 		return nil, err
 	}
-	if catalog.PinnedDigest(ref.Tag) != "" {
+	isPin := catalog.PinnedDigest(ref.Tag) != "" // A pin names an image by its digest, and not by a tag.
+	if isPin {
 		return s.lookUpPin(ctx, ref)
 	}
 
 	resp := &adminv1.PublishResponse{Ref: ref.String(), Found: promotion.FoundNothing, Done: true}
 	if s.Registry == nil {
-		return resp, nil
+		return resp, nil // A witness has no registry.
 	}
 	if err := s.Router.Sync(ctx); err != nil {
 		return nil, err
@@ -85,41 +86,48 @@ func (s *PublishHandlers) LookUp(ctx context.Context, name string) (*adminv1.Pub
 			return nil, status.Errorf(codes.Unavailable, "its registry can't be read: %s", s.Explainer.Summarize(err))
 		}
 
-		// Observe again if the result is about to change. There are two such cases:
-		//   - The verdict is a conflict, and the notification of the push may still be on its way. The time in the
-		//     notification can put the two pushes in order.
-		//   - A push was just announced, but is not visible in the registry yet.
-		key := queue.KeyOf(ref)
-		awaitsNotification := verdict.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay
-		shouldRetry := awaitsNotification || s.Publisher.Announced.Expects(key, digest)
-		if shouldRetry && wait.Sleep(ctx, lookupInterval) {
+		if s.isAboutToChange(ref, digest, verdict, began) && wait.Sleep(ctx, lookupInterval) {
 			continue
 		}
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		if digest == "" || !slices.Contains(unpublishedActions, verdict.Action) {
-			return resp, nil
-		}
 
-		resp.Digest = digest
-		resp.Found, resp.Message = s.classifyPush(ctx, ref, verdict, resp)
+		if digest != "" && slices.Contains(unpublishedActions, verdict.Action) {
+			s.addFoundPush(ctx, ref, digest, verdict, resp)
+		}
 		return resp, nil
 	}
 }
 
-// classifyPush decides whether the unpublished push with the digest in resp can be published. If so, it adds
-// the image's content to resp. Otherwise it returns the reason.
-func (s *PublishHandlers) classifyPush(
-	ctx context.Context, ref catalog.Ref, verdict reconcile.Verdict, resp *adminv1.PublishResponse,
-) (found, reason string) {
+// isAboutToChange reports whether a lookup should observe the tag again, because the digest or the verdict may
+// change in a moment. began is when the lookup started.
+func (s *PublishHandlers) isAboutToChange(ref catalog.Ref, digest string, verdict reconcile.Verdict, began time.Time) bool {
+	// The notification of the push may still be on its way, and its time can put two conflicting pushes in order.
+	if verdict.Action == reconcile.Conflict && time.Since(began) < history.NotificationDelay {
+		return true
+	}
+
+	// A push may have been announced that is not visible in the registry yet.
+	return s.Publisher.Announced.Expects(queue.KeyOf(ref), digest)
+}
+
+// addFoundPush describes an unpublished push in resp. It adds the image's content if the push can be published,
+// and otherwise the reason why it can't.
+func (s *PublishHandlers) addFoundPush(
+	ctx context.Context, ref catalog.Ref, digest string, verdict reconcile.Verdict, resp *adminv1.PublishResponse,
+) {
+	resp.Digest = digest
+	resp.Found = promotion.FoundKept
 	if reason := s.whyRefused(ref, verdict); reason != "" {
-		return promotion.FoundKept, reason
+		resp.Message = reason
+		return
 	}
 	if reason := s.addContent(ctx, ref, resp); reason != "" {
-		return promotion.FoundKept, reason
+		resp.Message = reason
+		return
 	}
-	return promotion.FoundNew, ""
+	resp.Found = promotion.FoundNew
 }
 
 // observeAndMerge returns the digest that the registry serves under a ref, and the verdict of comparing it
@@ -143,15 +151,16 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	// Distrusted means that the tag's state may result from a wipe or a restore of the registry, so it proves
 	// no push.
 	input.Distrusted = s.History.Distrusted(ref, stored, digest)
+
+	// Existing excludes a tag that is older than fanout from publishing. But the user has named this tag, so it
+	// counts as a push if the catalog has no record of it.
 	if rec == nil {
-		input.Existing = false // The user has named the tag, so it counts even if it is older than fanout.
+		input.Existing = false
 	}
 
-	// A marker image normally reveals that the registry was restored from a backup, but in a shared registry it
-	// can miss the restore. So also distrust the tag if the registry has lost the record's image. Look for that
-	// image only where a regular delivery would, which is when reconcile.Decide asks the question HasTarget.
-	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
-	if reconcile.Decide(facts).Question == reconcile.HasTarget {
+	// The restore of a shared registry can go unnoticed. So also distrust the tag if the registry has lost the
+	// record's image.
+	if s.dependsOnRecordsImage(input, rec) {
 		hasTarget, err := reconciler.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
 		if err != nil {
 			return "", reconcile.Verdict{}, err
@@ -161,18 +170,28 @@ func (s *PublishHandlers) observeAndMerge(ctx context.Context, ref catalog.Ref) 
 	return digest, reconcile.Merge(input), nil
 }
 
+// dependsOnRecordsImage reports whether a regular delivery would check that the registry still has the image of
+// rec, before it decides about the tag. A lookup makes that request in the same cases only.
+func (s *PublishHandlers) dependsOnRecordsImage(input reconcile.Input, rec *catalogv1.Record) bool {
+	facts := reconcile.Facts{Input: input, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
+	return reconcile.Decide(facts).Question == reconcile.HasTarget
+}
+
 // mergeInput returns the input for reconcile.Merge. If no notification has reported the time of the push, it
 // may ask Harbor for that time and build the input again.
 func (s *PublishHandlers) mergeInput(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, stored refs.Stored, observed string,
 ) (reconcile.Input, error) {
 	input := s.History.MergeInput(ref, rec, stored, observed)
-	// DatePush stores the time that it finds, so the second call of MergeInput sees that time.
 	foundPushTime, err := s.History.DatePush(ctx, ref, input)
-	if !foundPushTime {
+	if err != nil {
 		return input, err
 	}
-	return s.History.MergeInput(ref, rec, stored, observed), nil
+	if foundPushTime {
+		// DatePush has stored the time, so a new input includes it.
+		input = s.History.MergeInput(ref, rec, stored, observed)
+	}
+	return input, nil
 }
 
 // whyRefused returns the reason why a publish of a ref with this verdict would be refused, or "" if it would

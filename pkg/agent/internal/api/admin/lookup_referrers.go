@@ -45,8 +45,9 @@ func (s *PublishHandlers) lookUpReferrers(
 	}
 
 	subjects := req.GetSubjects()
+	const maxSubjects = registry.MaxClosureManifests + catalog.MaxReferrers
 	isInvalid := func(digest string) bool { return !registry.ValidDigest(digest) }
-	if slices.ContainsFunc(subjects, isInvalid) || len(subjects) > registry.MaxClosureManifests+catalog.MaxReferrers {
+	if slices.ContainsFunc(subjects, isInvalid) || len(subjects) > maxSubjects {
 		// The code must not be InvalidArgument. An older agent returns that code, and the caller would skip
 		// this member as too old.
 		return nil, status.Error(codes.FailedPrecondition, "subjects must be the digests of one image and its referrers")
@@ -54,7 +55,7 @@ func (s *PublishHandlers) lookUpReferrers(
 
 	emptyResp := &adminv1.PublishResponse{Ref: ref.String(), Subjects: subjects, Done: true}
 	if s.Registry == nil {
-		return emptyResp, nil
+		return emptyResp, nil // A witness has no registry.
 	}
 	resp, err := s.readReferrers(ctx, ref, subjects)
 
@@ -83,41 +84,47 @@ func (s *PublishHandlers) readReferrers(
 		manifests = append(manifests, registry.Manifest{Digest: digest})
 	}
 
-	// The referrers that the catalog already has for the image are always included.
-	var known []*catalogv1.Descriptor
-	record, _ := s.Desired.Record(ref)
-	for _, t := range catalog.Content(record) {
-		if t.Descriptor.GetDigest() == image {
-			known = t.Referrers
-		}
-	}
+	// A record has room for a limited number of referrers. Those that it already has need no more room.
+	known := s.recordedReferrers(ref, image)
+	room := s.Publisher.ReferrersLeft(ref, image)
 
-	// A record has room for a limited number of referrers, and ReferrersLeft returns how many more fit.
-	// result.LeftOut describes the referrers that FindReferrers could not include.
-	//
-	// The ref is passed without its tag, so that a failed read is never counted in LeftOut.
-	repository := catalog.Ref{Repository: ref.Repository}
-	result, err := s.Publisher.FindReferrers(ctx, repository, manifests, known, s.Publisher.ReferrersLeft(ref, image))
+	// For a ref with a tag, FindReferrers may leave out a referrer that it can't read. Such a failure must reach
+	// the caller as an error, so pass only the repository.
+	withoutTag := catalog.Ref{Repository: ref.Repository}
+	result, err := s.Publisher.FindReferrers(ctx, withoutTag, manifests, known, room)
 	if err != nil {
 		return nil, err
 	}
 
 	resp := &adminv1.PublishResponse{Ref: ref.String(), Referrers: result.Found, Done: true}
 	if !result.LeftOut.IsEmpty() {
-		resp.Message = result.LeftOut.Error()
+		resp.Message = result.LeftOut.Error() // It describes the referrers that could not be included.
 	}
 	resp.Subjects = unionDigests(subjects, digestsOf(result.Found))
 	resp.SignatureTags, err = s.findSignatureTags(ctx, ref.Repository, resp.GetSubjects())
 	return resp, err
 }
 
+// recordedReferrers returns the referrers that the record of ref has for one of its images.
+func (s *PublishHandlers) recordedReferrers(ref catalog.Ref, image string) (referrers []*catalogv1.Descriptor) {
+	record, _ := s.Desired.Record(ref)
+	for _, t := range catalog.Content(record) {
+		if t.Descriptor.GetDigest() == image {
+			referrers = t.Referrers
+		}
+	}
+	return referrers
+}
+
 // readChildManifests returns the digests of all manifests below an image index, such as those of its
 // platforms. It skips the indexes that this site does not have or may not pull.
 func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image string) (children []string, err error) {
-	indexes := []string{image}
-	// The loop appends nested indexes to the list that it iterates over.
-	for i := 0; i < len(indexes) && len(children) < registry.MaxClosureManifests; i++ {
-		m, err := s.Content.ReadManifest(ctx, repo, indexes[i])
+	unread := []string{image}
+	for len(unread) > 0 && len(children) < registry.MaxClosureManifests {
+		digest := unread[0]
+		unread = unread[1:]
+
+		m, err := s.Content.ReadManifest(ctx, repo, digest)
 		if errors.Is(err, transfer.ErrNotFound) || errors.Is(err, registry.ErrPullRule) {
 			continue // The site that has published the image reports its child manifests.
 		}
@@ -132,7 +139,7 @@ func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image st
 		for _, child := range parsed.Children {
 			children = append(children, child.GetDigest())
 			if desired.IsIndex(child) {
-				indexes = append(indexes, child.GetDigest())
+				unread = append(unread, child.GetDigest())
 			}
 		}
 	}
@@ -141,39 +148,51 @@ func (s *PublishHandlers) readChildManifests(ctx context.Context, repo, image st
 
 // findSignatureTags returns the unpublished cosign tags of the given manifests. A signature can be signed itself,
 // so the search repeats with the manifests that it has found, until it finds no more.
-func (s *PublishHandlers) findSignatureTags(
-	ctx context.Context, repo string, subjects []string,
-) (unpublished []string, err error) {
-	seen := subjects
+func (s *PublishHandlers) findSignatureTags(ctx context.Context, repo string, subjects []string) ([]string, error) {
+	var unpublished []string
+	var searched []string
 	for len(subjects) > 0 {
-		tags, err := s.possibleSignatureTags(ctx, repo, subjects)
+		searched = unionDigests(searched, subjects)
+		tags, signatures, err := s.readSignaturesOf(ctx, repo, subjects)
 		if err != nil {
 			return nil, err
 		}
 
-		servedDigests := make([]string, len(tags))
-		isNew := make([]bool, len(tags))
-		err = wait.Each(ctx, len(tags), func(ctx context.Context, i int) (err error) {
-			servedDigests[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-
-		for i, tag := range tags {
-			if isNew[i] {
-				unpublished = append(unpublished, tag)
-			}
-		}
-
-		// The next round searches for signatures of the manifests that this round has newly found.
-		subjects = slices.DeleteFunc(servedDigests, func(digest string) bool {
-			return digest == "" || slices.Contains(seen, digest)
-		})
-		seen = unionDigests(seen, subjects)
+		unpublished = append(unpublished, tags...)
+		subjects = slices.DeleteFunc(signatures, func(digest string) bool { return slices.Contains(searched, digest) })
 	}
 	return unpublished, nil
+}
+
+// readSignaturesOf reads the cosign tags of the given manifests concurrently. It returns the tags that are not
+// published yet, and the digests of all signatures that the registry serves, published or not.
+func (s *PublishHandlers) readSignaturesOf(
+	ctx context.Context, repo string, subjects []string,
+) (unpublishedTags, signatures []string, err error) {
+	tags, err := s.possibleSignatureTags(ctx, repo, subjects)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	digests := make([]string, len(tags))
+	isNew := make([]bool, len(tags))
+	err = wait.Each(ctx, len(tags), func(ctx context.Context, i int) (err error) {
+		digests[i], isNew[i], err = s.readSignatureTag(ctx, catalog.Ref{Repository: repo, Tag: tags[i]})
+		return err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for i, tag := range tags {
+		if isNew[i] {
+			unpublishedTags = append(unpublishedTags, tag)
+		}
+		if digests[i] != "" {
+			signatures = append(signatures, digests[i])
+		}
+	}
+	return unpublishedTags, signatures, nil
 }
 
 // possibleSignatureTags returns the cosign tags that this registry may have for the given manifests. If there
@@ -181,11 +200,13 @@ func (s *PublishHandlers) findSignatureTags(
 func (s *PublishHandlers) possibleSignatureTags(ctx context.Context, repo string, subjects []string) ([]string, error) {
 	var tags []string
 	for _, digest := range subjects {
-		tags = append(tags, catalog.SignatureTags(digest)...)
+		for _, tag := range catalog.SignatureTags(digest) {
+			isCosignTag := catalog.SignedDigest(tag) != ""
+			if isCosignTag && s.Desired.Publishes(catalog.Ref{Repository: repo, Tag: tag}) {
+				tags = append(tags, tag)
+			}
+		}
 	}
-	tags = slices.DeleteFunc(tags, func(tag string) bool {
-		return catalog.SignedDigest(tag) == "" || !s.Desired.Publishes(catalog.Ref{Repository: repo, Tag: tag})
-	})
 	if len(tags) <= maxTagProbes {
 		return tags, nil
 	}
@@ -224,9 +245,12 @@ func (s *PublishHandlers) readSignatureTag(ctx context.Context, ref catalog.Ref)
 	}
 
 	// The registry differs from the catalog. The tag is new unless the registry is merely behind the catalog.
-	digest, verdict, err := s.observeAndMerge(ctx, ref)
-	isOutdated := verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Remove
-	return digest, digest != "" && !isOutdated, err
+	currentDigest, verdict, err := s.observeAndMerge(ctx, ref)
+	if err != nil {
+		return "", false, err
+	}
+	isBehind := verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Remove
+	return currentDigest, currentDigest != "" && !isBehind, nil
 }
 
 // unionDigests returns a new list with the digests of first, followed by those of more that are not in the

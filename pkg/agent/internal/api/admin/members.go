@@ -46,36 +46,51 @@ func (s *GroupHandlers) AddMember(
 
 	return route.AtLeader(ctx, s.Router, actor, route.ChangeMembers, req, adminv1.AdminServiceClient.AddMember,
 		func(ctx context.Context) (*adminv1.AddMemberResponse, error) {
-			if g := req.GetGroup(); g != "" && g != s.Config.Group {
-				if _, ok := s.Node.Toward(g); !ok {
-					return nil, status.Errorf(codes.Unavailable, "group %s can't be reached from here now", g)
-				}
-				return s.Router.Group(g).AddMember(peers.OnBehalf(ctx, actor), req)
+			group := req.GetGroup()
+			if group == "" || group == s.Config.Group {
+				return s.addOwnMember(ctx, req, actor)
 			}
-
-			// A request with the option "again" succeeds without a change if the site is already a member.
-			if info := s.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
-				return s.addMemberResponse(info), nil
+			if err := s.checkRouteTo(group); err != nil {
+				return nil, err
 			}
-
-			m, err := s.Node.AddMember(ctx, actor, req.GetSite(), req.GetRaftAddress())
-			if err != nil {
-				return nil, membershipStatus(err)
-			}
-
-			// Record the event only for a member whose agent has not joined yet. Such a member has no
-			// incarnation, which is the random ID of a member's data.
-			if m.GetIncarnation() == "" {
-				s.Events.Normal("MemberAdded", noRef, fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
-					m.GetRaftAddress(), s.Config.Group, actor))
-			}
-
-			// Describe the member as the group lists it or, if it is not listed, from the result of the change.
-			if info := s.memberInfo(m.GetSite()); info != nil {
-				return s.addMemberResponse(info), nil
-			}
-			return s.addMemberResponse(pendingMemberInfo(m)), nil
+			return s.Router.Group(group).AddMember(peers.OnBehalf(ctx, actor), req)
 		})
+}
+
+// checkRouteTo returns an error unless this leader can reach a group below now.
+func (s *GroupHandlers) checkRouteTo(group string) error {
+	if _, hasRoute := s.Node.Toward(group); !hasRoute {
+		return status.Errorf(codes.Unavailable, "group %s can't be reached from here now", group)
+	}
+	return nil
+}
+
+// addOwnMember runs at the leader, and adds a site to this group.
+func (s *GroupHandlers) addOwnMember(
+	ctx context.Context, req *adminv1.AddMemberRequest, actor string,
+) (*adminv1.AddMemberResponse, error) {
+	// A request with the option "again" succeeds without a change if the site is already a member.
+	if info := s.memberInfo(req.GetSite()); req.GetAgain() && info != nil {
+		return s.addMemberResponse(info), nil
+	}
+
+	m, err := s.Node.AddMember(ctx, actor, req.GetSite(), req.GetRaftAddress())
+	if err != nil {
+		return nil, membershipStatus(err)
+	}
+
+	// A member gets its incarnation, the random ID of its data, when its agent joins.
+	hasJoined := m.GetIncarnation() != ""
+	if !hasJoined {
+		s.Events.Normal("MemberAdded", noRef, fmt.Sprintf("%s at %s may join %s, by %s", m.GetSite(),
+			m.GetRaftAddress(), s.Config.Group, actor))
+	}
+
+	// Describe the member as the group lists it or, if it is not listed, from the result of the change.
+	if info := s.memberInfo(m.GetSite()); info != nil {
+		return s.addMemberResponse(info), nil
+	}
+	return s.addMemberResponse(pendingMemberInfo(m)), nil
 }
 
 // memberInfo describes the member with the given site name. It returns nil if the site is not a member, or was
@@ -139,7 +154,7 @@ func (s *GroupHandlers) Lead(ctx context.Context, req *adminv1.LeadRequest) (*ad
 			if err != nil {
 				return nil, membershipStatus(err)
 			}
-			if site != s.Config.Site {
+			if site != s.Config.Site { // This agent was the leader until now.
 				s.Events.Normal("LeadershipMoved", noRef, fmt.Sprintf("%s leads %s in place of %s, by %s", site,
 					s.Config.Group, s.Config.Site, actor))
 			}
@@ -181,18 +196,18 @@ func (s *GroupHandlers) Members(ctx context.Context, req *adminv1.MembersRequest
 
 	return route.AtLeader(ctx, s.Router, actor, route.ReadStatus, req, adminv1.AdminServiceClient.Members,
 		func(ctx context.Context) (*adminv1.MembersResponse, error) {
-			if g := req.GetGroup(); g != "" && g != s.Config.Group {
-				if _, ok := s.Node.Toward(g); !ok {
-					return nil, status.Errorf(codes.Unavailable, "group %s can't be reached from here now", g)
-				}
-				return s.Router.Group(g).Members(peers.OnBehalf(ctx, actor), req)
+			group := req.GetGroup()
+			if group == "" || group == s.Config.Group {
+				return &adminv1.MembersResponse{
+					Group:   s.Config.Group,
+					Members: s.listMembers(),
+					Level:   s.Node.Catalog().Level(),
+				}, nil
 			}
-
-			return &adminv1.MembersResponse{
-				Group:   s.Config.Group,
-				Members: s.listMembers(),
-				Level:   s.Node.Catalog().Level(),
-			}, nil
+			if err := s.checkRouteTo(group); err != nil {
+				return nil, err
+			}
+			return s.Router.Group(group).Members(peers.OnBehalf(ctx, actor), req)
 		})
 }
 
@@ -243,7 +258,7 @@ func memberRole(isLeader, isVoter bool, entry *catalogv1.Member) string {
 		return issuer.StandbyRole
 	}
 	if isLeader {
-		return "root"
+		return "root" // The API calls the leader the root.
 	}
 	return "follower"
 }

@@ -52,7 +52,8 @@ func (s *RolloutHandlers) startUnlessStarted(
 	if id == "" || req.GetDryRun() {
 		return s.startRollout(ctx, req, actor)
 	}
-	if len(id) != rolloutIDLength || strings.Trim(id, rolloutIDAlphabet) != "" {
+	hasOtherCharacters := strings.Trim(id, rolloutIDAlphabet) != ""
+	if len(id) != rolloutIDLength || hasOtherCharacters {
 		return nil, status.Errorf(codes.InvalidArgument, "rollout_id must have %d characters from a-z and 2-7", rolloutIDLength)
 	}
 
@@ -60,21 +61,30 @@ func (s *RolloutHandlers) startUnlessStarted(
 	if err != nil {
 		return nil, status.Error(codes.Internal, wording.Error(err))
 	}
-	if existing == nil {
-		resp, err := s.startRollout(ctx, req, actor)
-		// If this attempt failed, the earlier attempt may have been committed in the meantime and have caused
-		// the failure. In that case, continue below with the rollout of the earlier attempt.
-		existing = s.Node.Catalog().Rollout(id)
-		if err == nil || existing == nil {
-			return resp, err
-		}
+	if existing != nil {
+		return s.resumeStart(ctx, req, existing, actor)
 	}
 
-	// The rollout already exists. Return it only to the user who started it.
-	if existing.GetActor() != actor {
-		return nil, status.Errorf(codes.AlreadyExists, "another user has started rollout %s; choose another rollout_id", id)
+	resp, err := s.startRollout(ctx, req, actor)
+	if err != nil {
+		// The earlier attempt may have been committed in the meantime, and have caused this failure.
+		if committed := s.Node.Catalog().Rollout(id); committed != nil {
+			return s.resumeStart(ctx, req, committed, actor)
+		}
 	}
-	if err := checkMayPublish(ctx, slices.Concat(existing.GetItems(), existing.GetUnchanged())); err != nil {
+	return resp, err
+}
+
+// resumeStart answers a request whose rollout an earlier attempt has already started. Only the user who started
+// the rollout gets it.
+func (s *RolloutHandlers) resumeStart(
+	ctx context.Context, req *adminv1.StartRolloutRequest, existing *catalogv1.Rollout, actor string,
+) (*adminv1.StartRolloutResponse, error) {
+	if existing.GetActor() != actor {
+		return nil, status.Errorf(codes.AlreadyExists, "another user has started rollout %s; choose another rollout_id",
+			req.GetRolloutId())
+	}
+	if err := checkMayPublish(ctx, requestedItems(existing)); err != nil {
 		return nil, err
 	}
 	resp := &adminv1.StartRolloutResponse{Rollout: existing}
@@ -91,6 +101,11 @@ func (s *RolloutHandlers) startUnlessStarted(
 		resp.Warnings = s.Planner.EndReplaced(ctx, existing, req.GetOthers(), actor)
 	}
 	return resp, nil
+}
+
+// requestedItems returns all items of a rollout: those whose tags move, and those that were already in place.
+func requestedItems(r *catalogv1.Rollout) []*catalogv1.RolloutItem {
+	return slices.Concat(r.GetItems(), r.GetUnchanged())
 }
 
 // startRollout plans and starts a rollout, or previews it for a dry run. The request names refs, or has a
@@ -124,9 +139,7 @@ func (s *RolloutHandlers) startRollout(
 		return nil, err
 	}
 	if released != nil {
-		r := released.GetRollout()
-		items := slices.Concat(r.GetItems(), r.GetUnchanged())
-		return s.publishReferrersOfExisting(ctx, req, released, items, actor)
+		return s.publishReferrersOfExisting(ctx, req, released, requestedItems(released.GetRollout()), actor)
 	}
 
 	s.awaitRollbacks(ctx, req)
@@ -148,7 +161,7 @@ func (s *RolloutHandlers) startRollout(
 
 	// Start nothing if no tag would change. In that case, previous is the last rollout that brought one of the
 	// images. Otherwise it is nil.
-	items, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
+	changing, unchanged, previous := planner.SplitUnchanged(plan, items, req.GetRelease())
 	if previous != nil {
 		// Versions describes the images for the user. It must cover the requested refs, since the previous
 		// rollout may have more refs or fewer.
@@ -162,8 +175,20 @@ func (s *RolloutHandlers) startRollout(
 		return s.publishReferrersOfExisting(ctx, req, resp, unchanged, actor)
 	}
 
-	// A new rollout is needed. Check that it may start, and collect the warnings. With --supersede, the new
-	// rollout ends other rollouts of the same refs, so the caller must be allowed to end those.
+	return s.startNewRollout(ctx, req, plan, changing, unchanged, warnings, actor)
+}
+
+// startNewRollout checks that a new rollout may start, and starts it or, for a dry run, previews it. items are
+// the images whose tags will move, and unchanged are the requested images that are already in place. The
+// response includes the given warnings.
+func (s *RolloutHandlers) startNewRollout(
+	ctx context.Context, req *adminv1.StartRolloutRequest, plan *catalogv1.Plan,
+	items, unchanged []*catalogv1.RolloutItem, warnings []string, actor string,
+) (*adminv1.StartRolloutResponse, error) {
+	planner := s.Planner
+
+	// With --supersede, the new rollout ends other rollouts of the same refs, so the caller must be allowed to end
+	// those.
 	superseded := planner.SupersededRollouts(req, items)
 	if err := checkMayEnd(ctx, superseded); err != nil {
 		return nil, err
@@ -172,10 +197,11 @@ func (s *RolloutHandlers) startRollout(
 	if err != nil {
 		return nil, err
 	}
+
+	// The planner's Report and Preview methods add their results to resp.
 	resp := &adminv1.StartRolloutResponse{
 		Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings),
 	}
-	// The planner's Report and Preview methods add their results to resp.
 	planner.ReportRolledBack(items, unchanged, resp)
 
 	start := s.newStartChange(req, plan, items, unchanged)
@@ -214,6 +240,7 @@ func (s *RolloutHandlers) newStartChange(
 		DespiteRollback: req.GetDespiteRollback(),
 	}
 
+	// Urgency is dropped while the group has agents that are too old for it.
 	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= feature.Lifecycle
 	return start
 }
@@ -238,20 +265,21 @@ func (s *RolloutHandlers) resolvePlanAndItems(
 		return nil, nil, nil, err
 	}
 
-	// If a policy names a stored plan for these items, plan again with that one. name is empty if the request
-	// has its own plan. The check of err below covers both calls.
-	name, err := s.Planner.PlanOfPolicies(req, items)
-	if name != "" {
-		req.StoredPlan = name
-		plan, planWarnings, err = s.Planner.Plan(req, s.Node.Health())
-	}
+	// If the request has no plan of its own, a policy may name a stored plan for these items.
+	policyPlan, err := s.Planner.PlanOfPolicies(req, items)
 	if err != nil {
 		return nil, nil, nil, err
 	}
+	if policyPlan != "" {
+		req.StoredPlan = policyPlan
+		plan, planWarnings, err = s.Planner.Plan(req, s.Node.Health())
+		if err != nil {
+			return nil, nil, nil, err
+		}
+	}
 
-	// A plan with AllGroups also gives the release to groups that join later. Clear that field if those groups
-	// would get the release without an approval that a policy requires. This can happen while headquarters is
-	// the only group, because a plan that names only headquarters then counts as a plan for all groups.
+	// While headquarters is the only group, a plan for headquarters needs no approval, and yet counts as a plan
+	// for all groups. Groups that join later must not get the release that way if a policy requires an approval.
 	if policy := s.Node.Catalog().Withholds(plan, items); policy != nil && plan.GetAllGroups() {
 		plan.AllGroups = false
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
@@ -269,18 +297,9 @@ func (s *RolloutHandlers) commitStart(
 	ctx context.Context, req *adminv1.StartRolloutRequest, start *catalogv1.StartRollout,
 	resp *adminv1.StartRolloutResponse, actor string,
 ) (*adminv1.StartRolloutResponse, error) {
-	checked := map[string]bool{}
-	for _, item := range start.GetRollout().GetItems() {
-		repo := item.GetRepository()
-		if checked[repo] {
-			continue
-		}
-		checked[repo] = true
-		if err := s.CheckProject(ctx, repo); err != nil {
-			return nil, status.Error(codes.FailedPrecondition, err.Error())
-		}
+	if err := s.checkStaysPrivate(ctx, start.GetRollout().GetItems()); err != nil {
+		return nil, err
 	}
-
 	warnings, err := s.completeReferrers(ctx, start.GetRollout(), actor)
 	if err != nil {
 		return nil, err
@@ -293,8 +312,7 @@ func (s *RolloutHandlers) commitStart(
 	if err := s.Node.Change(ctx, actor, change); err != nil {
 		// An identical request may have started its rollout first. If so, return that rollout.
 		proposed := start.GetRollout()
-		items := slices.Concat(proposed.GetItems(), proposed.GetUnchanged())
-		running := s.Planner.FindRunning(req, proposed.GetPlan(), items)
+		running := s.Planner.FindRunning(req, proposed.GetPlan(), requestedItems(proposed))
 		if running != nil && running.GetId() != proposed.GetId() {
 			return &adminv1.StartRolloutResponse{Rollout: running, Existing: true}, nil
 		}
@@ -310,6 +328,22 @@ func (s *RolloutHandlers) commitStart(
 	// The preview checks the artifacts, too, but a script may start a rollout without a preview.
 	resp.Warnings = append(resp.Warnings, s.Planner.CheckArtifacts(ctx, resp.Rollout)...)
 	return resp, nil
+}
+
+// checkStaysPrivate returns an error if the repository of an item would become public at the groups.
+func (s *RolloutHandlers) checkStaysPrivate(ctx context.Context, items []*catalogv1.RolloutItem) error {
+	checked := map[string]bool{}
+	for _, item := range items {
+		repo := item.GetRepository()
+		if checked[repo] {
+			continue
+		}
+		checked[repo] = true
+		if err := s.CheckProject(ctx, repo); err != nil {
+			return status.Error(codes.FailedPrecondition, err.Error())
+		}
+	}
+	return nil
 }
 
 // awaitRollbacks waits briefly for the end of rollbacks in the repositories of a request. Sites serve the old
