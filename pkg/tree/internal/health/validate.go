@@ -10,7 +10,6 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -45,9 +44,7 @@ func checkUpdate(update *treev1.HealthUpdate) error {
 // checkGroup validates the health of a group, and shortens its texts.
 func checkGroup(g *treev1.GroupHealth) error {
 	hasValidTexts := message.ValidText(g.GetGroup(), g.GetParent(), g.GetRoot(), g.GetState(), g.GetCarrier())
-	topGroup, _, _ := strings.Cut(g.GetGroup(), "/")
-	hasValidPath := grouppath.Within(g.GetGroup(), topGroup)
-	if g == nil || !hasValidTexts || !hasValidPath {
+	if g == nil || !hasValidTexts {
 		return message.Errorf("health of group %.80q", g.GetGroup())
 	}
 	// A scope is a set of repository patterns. Demand is the scope to which the group and those below it

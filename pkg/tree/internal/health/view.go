@@ -51,9 +51,9 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 		return nil // the ref is delivered
 	}
 
-	// The site has not processed the ref's current record, so report the ref as waiting. A nil result could
-	// mislead a caller that asks about the ref's previous record, which may still be pending. The index can't
-	// tell, because the revision of the previous record is not known here.
+	// The site has not processed the ref's current record. The ref's previous record may still be pending there,
+	// but the index can't be searched for it, because its revision is not known here. Report the ref as
+	// waiting, so that no caller takes the previous record as delivered.
 	reason := unprocessedReason(index.health, rec.GetRevision())
 	return &treev1.PendingRef{
 		Site:           site,
@@ -84,16 +84,19 @@ func HasProcessed(h *treev1.SiteHealth, revision uint64) bool {
 		return true
 	}
 
-	// A site with a large backlog defers older records. Above h.Revision, it has still processed these
-	// revisions:
-	//
-	//   - Those after Last (the last deferred one), up to Followed (the newest that it has read).
-	//   - The earlier ones that Except lists.
+	// A site with a large backlog reads on beyond h.Revision, and defers the older of those records.
 	deferred := h.GetDeferred()
-	if revision > deferred.GetFollowed() {
+	newestRead := deferred.GetFollowed()
+	newestDeferred := deferred.GetLast()
+	switch {
+	case revision > newestRead:
 		return false
+	case revision > newestDeferred:
+		return true
+	default:
+		// Except lists the revisions in the deferred range that the site has processed all the same.
+		return slices.Contains(deferred.GetExcept(), revision)
 	}
-	return revision > deferred.GetLast() || slices.Contains(deferred.GetExcept(), revision)
 }
 
 // Read returns the health of all groups and sites, in no particular order, and a snapshot that shows where the
@@ -104,33 +107,33 @@ func (t *Table) Read(refs []catalog.Ref) (
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	pending = Pending{
+	for _, e := range t.groups {
+		if !e.removed {
+			groups = append(groups, t.readGroup(e))
+		}
+	}
+	for _, e := range t.sites {
+		if !e.removed {
+			sites = append(sites, t.readSite(e))
+		}
+	}
+	return groups, sites, t.readPending(refs)
+}
+
+// readPending returns a snapshot that shows where refs are pending. The caller must hold t.mu.
+func (t *Table) readPending(refs []catalog.Ref) Pending {
+	pending := Pending{
 		listed:  map[string]map[string]*treev1.PendingRef{},
 		indexes: map[string]*indexSnapshot{},
 	}
-
-	for _, e := range t.groups {
-		if e.removed {
-			continue
-		}
-		h := e.msg.(*treev1.GroupHealth)
-		// The time in the message stays if the group is out of contact (Lost), or if a group below has set it.
-		keepStored := h.Lost || h.LastContact != nil
-		if at := t.liveContact(e, keepStored); at != nil {
-			h = proto.CloneOf(h)
-			h.LastContact = at
-		}
-		groups = append(groups, h)
+	if len(refs) == 0 {
+		return pending
 	}
 
-	for _, e := range t.sites {
-		if e.removed {
-			continue
+	for site, e := range t.sites {
+		if !e.removed {
+			pending.indexes[site] = t.readIndex(site)
 		}
-		if len(refs) > 0 {
-			pending.indexes[e.name] = t.readIndex(e.name)
-		}
-		sites = append(sites, t.readSite(e))
 	}
 
 	for _, ref := range refs {
@@ -146,8 +149,23 @@ func (t *Table) Read(refs []catalog.Ref) (
 			pending.listed[site][key] = e.msg.(*treev1.PendingRef)
 		}
 	}
+	return pending
+}
 
-	return groups, sites, pending
+// readGroup returns the health in a group's entry, with the last contact brought up to date. The caller must
+// hold t.mu.
+func (t *Table) readGroup(e *entry) *treev1.GroupHealth {
+	h := e.msg.(*treev1.GroupHealth)
+	if h.Lost || !e.hasLiveSource() {
+		return h // the group is out of contact
+	}
+	if h.LastContact != nil {
+		return h // a group below has set the time
+	}
+
+	h = proto.CloneOf(h)
+	h.LastContact = t.lastContactWith(e.source)
+	return h
 }
 
 // ReadSite returns the health of one site in the same form as Read. It returns nil if the table does not have
@@ -173,11 +191,12 @@ func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 
 	// A site that is starting may have the state Unknown too, but it is in contact.
 	isUnheard := h.State == Unknown && !h.Starting
-	keepStored := h.State == Unreachable || isUnheard
-	if at := t.liveContact(e, keepStored); at != nil {
-		h = proto.CloneOf(h)
-		h.LastContact = at
+	if h.State == Unreachable || isUnheard || !e.hasLiveSource() {
+		return h // the site is out of contact
 	}
+
+	h = proto.CloneOf(h)
+	h.LastContact = t.lastContactWith(e.source)
 	return h
 }
 
@@ -218,7 +237,8 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 	}
 	slices.Sort(blocks)
 
-	// The index has only revisions, so look up each record of each block.
+	// The index has only revisions, and each block covers blockSize of them. So go through the records in the range
+	// of each block. Since yields the records after a revision, in order, and revisions start at 1.
 	for _, block := range blocks {
 		firstRevision := max(block*blockSize, 1)
 		for rec := range records.Since(firstRevision - 1) {
@@ -233,17 +253,9 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 	return refs
 }
 
-// liveContact returns the time of the last contact with the source of an entry. A source whose stream is idle
-// counts as in contact until its next message is due.
-//
-// It returns nil if the time in the entry's own message applies: when the source is not connected, or
-// keepStored is set.
-func (t *Table) liveContact(e *entry, keepStored bool) *timestamppb.Timestamp {
-	if !e.hasLiveSource() || keepStored {
-		return nil
-	}
-
-	source := e.source
+// lastContactWith returns the time of the last contact with a connected source. A source whose stream is idle
+// counts as in contact until its next message is due, which is after restPause.
+func (t *Table) lastContactWith(source *Source) *timestamppb.Timestamp {
 	idleTime := min(t.Env.Since(source.lastContact), source.restPause)
 	return timestamppb.New(source.lastContact.Add(idleTime))
 }
