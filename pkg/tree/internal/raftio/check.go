@@ -55,13 +55,16 @@ func Check(dir string, content Content) error {
 		return err
 	}
 
-	// A damaged newest snapshot is harmless only if an older snapshot is usable, and the log reaches the index
-	// of the damaged one.
-	canUseOlder := usableIndex != 0 && lastIndex >= newestIndex
-	if usableIndex < newestIndex && !canUseOlder {
-		return fmt.Errorf("the newest snapshot in %s is %w", dir, boltfile.ErrDamaged)
+	if usableIndex >= newestIndex {
+		return nil // the newest snapshot is usable, or there are no snapshots
 	}
-	return nil
+	// The newest snapshot is damaged. That is harmless if an older one is usable, and the log reaches the index
+	// of the damaged one.
+	hasOlderSnapshot := usableIndex != 0
+	if hasOlderSnapshot && lastIndex >= newestIndex {
+		return nil
+	}
+	return fmt.Errorf("the newest snapshot in %s is %w", dir, boltfile.ErrDamaged)
 }
 
 // uint64Size is the size in bytes of a term or a log index as raft stores it.
@@ -94,6 +97,7 @@ func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64,
 		return 0, err
 	}
 
+	// The loop goes on after damage, to look for entries from a newer version. cmp.Or keeps the first damage.
 	for key, value := range boltfile.All(log) {
 		if len(key) != uint64Size {
 			damage = cmp.Or(damage, errors.New("an entry has no index"))
@@ -101,17 +105,15 @@ func checkLog(tx *bbolt.Tx, snapshotIndex uint64, content Content) (last uint64,
 		}
 
 		index := binary.BigEndian.Uint64(key)
-		err := checkEntry(index, value, content)
-		next := max(last, snapshotIndex) + 1
-		switch {
-		case errors.Is(err, boltfile.ErrNewer):
-			return 0, fmt.Errorf("entry %d: %w", index, err)
-		case damage != nil:
-			// After the first damage, the loop only looks for entries from a newer version.
-		case err != nil:
-			damage = fmt.Errorf("entry %d: %w", index, err)
-		case index > next:
-			damage = fmt.Errorf("entry %d is missing", next)
+		if err := checkEntry(index, value, content); err != nil {
+			entryErr := fmt.Errorf("entry %d: %w", index, err)
+			if errors.Is(err, boltfile.ErrNewer) {
+				return 0, entryErr
+			}
+			damage = cmp.Or(damage, entryErr)
+		}
+		if expected := max(last, snapshotIndex) + 1; index > expected {
+			damage = cmp.Or(damage, fmt.Errorf("entry %d is missing", expected))
 		}
 		last = index
 	}
@@ -185,40 +187,58 @@ func listSnapshots(dir string) (list []snapshotMeta, newest uint64, err error) {
 	}
 
 	for _, e := range entries {
-		// The name of a snapshot's directory begins with its term and index. An unfinished one ends with .tmp.
-		var term, index uint64
-		parsed, _ := fmt.Sscanf(e.Name(), "%d-%d-", &term, &index)
-		if parsed < 2 || filepath.Ext(e.Name()) == ".tmp" {
+		term, index, ok := parseSnapshotName(e.Name())
+		if !ok {
 			continue
 		}
 		newest = max(newest, index)
 
-		path := filepath.Join(dir, e.Name(), "meta.json")
-		data, err := os.ReadFile(path)
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
+		meta, readable, err := readSnapshotMeta(dir, e.Name(), term, index)
+		if err != nil {
 			return nil, 0, err
 		}
-		// A missing file leaves data empty, so it is skipped like a file that can't be decoded.
-		var meta snapshotMeta
-		if err := json.NewDecoder(bytes.NewReader(data)).Decode(&meta); err != nil {
-			continue // raft skips this snapshot, too
+		if readable {
+			list = append(list, meta)
 		}
-		if meta.Version > raft.SnapshotVersionMax {
-			return nil, 0, fmt.Errorf("%s: %w: format %d", path, boltfile.ErrNewer, meta.Version)
-		}
-
-		// The file has no checksum, and raft trusts its content. So compare it with the name of the directory.
-		matchesName := meta.ID == e.Name() && meta.Term == term && meta.Index == index
-		if !matchesName || meta.Version < 1 {
-			return nil, 0, fmt.Errorf("%s is %w", path, boltfile.ErrDamaged)
-		}
-		list = append(list, meta)
 	}
 
 	slices.SortFunc(list, func(a, b snapshotMeta) int {
 		return cmp.Or(cmp.Compare(b.Term, a.Term), cmp.Compare(b.Index, a.Index), strings.Compare(b.ID, a.ID))
 	})
 	return list, newest, nil
+}
+
+// parseSnapshotName returns the term and the index with which the name of a snapshot's directory begins. ok is
+// false for any other name, and for an unfinished snapshot, whose name ends with .tmp.
+func parseSnapshotName(name string) (term, index uint64, ok bool) {
+	parsed, _ := fmt.Sscanf(name, "%d-%d-", &term, &index)
+	return term, index, parsed == 2 && filepath.Ext(name) != ".tmp"
+}
+
+// readSnapshotMeta reads the metadata of the named snapshot in dir. term and index are the values in the name.
+// readable is false if the file is missing or can't be decoded. That is no error, since raft skips such a snapshot.
+func readSnapshotMeta(dir, name string, term, index uint64) (meta snapshotMeta, readable bool, err error) {
+	path := filepath.Join(dir, name, "meta.json")
+	data, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return snapshotMeta{}, false, nil
+	}
+	if err != nil {
+		return snapshotMeta{}, false, err
+	}
+	if err := json.NewDecoder(bytes.NewReader(data)).Decode(&meta); err != nil {
+		return snapshotMeta{}, false, nil //nolint:nilerr // raft skips this snapshot, too
+	}
+	if meta.Version > raft.SnapshotVersionMax {
+		return snapshotMeta{}, false, fmt.Errorf("%s: %w: format %d", path, boltfile.ErrNewer, meta.Version)
+	}
+
+	// The file has no checksum, and raft trusts its content. So compare it with the name of the directory.
+	matchesName := meta.ID == name && meta.Term == term && meta.Index == index
+	if !matchesName || meta.Version < 1 {
+		return snapshotMeta{}, false, fmt.Errorf("%s is %w", path, boltfile.ErrDamaged)
+	}
+	return meta, true, nil
 }
 
 // canRestore reports whether the snapshot at path matches its checksum, and whether the state machine can read
@@ -232,8 +252,11 @@ func canRestore(path string, meta snapshotMeta, content Content) (bool, error) {
 
 	sum := crc64.New(crc64.MakeTable(crc64.ECMA))
 	size, err := io.Copy(sum, f)
-	if err != nil || !bytes.Equal(sum.Sum(nil), meta.CRC) {
+	if err != nil {
 		return false, err
+	}
+	if !bytes.Equal(sum.Sum(nil), meta.CRC) {
+		return false, nil
 	}
 
 	err = content.Snapshot(io.NewSectionReader(f, 0, size))

@@ -64,9 +64,7 @@ type Disk struct {
 	stopped  chan struct{}
 	stopOnce sync.Once
 
-	// retryingAsLeader is set while a leader stores a change of the members. It must retry that write even though
-	// canYield is true. Raft is blocked during the retries, as with a disk that does not answer. So Err then
-	// reports a failure as ErrStalled.
+	// retryingAsLeader is set while a leader that could yield retries a write instead. See StoreLogs.
 	retryingAsLeader atomic.Bool
 
 	mu            sync.Mutex
@@ -98,29 +96,47 @@ func (d *Disk) Stop() { d.stopOnce.Do(func() { close(d.stopped) }) }
 func (d *Disk) Err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	// The retries block the leader's raft just like a disk that does not answer, so they count as a stall.
 	if d.lastErr != nil && d.retryingAsLeader.Load() {
 		return ErrStalled
 	}
 	return d.lastErr
 }
 
-// recordResult stores the result of a write. If the disk has changed between working, failing and stalled, it
-// logs that and calls onChange.
+// diskState is what the result of the last write says about the disk.
+type diskState int
+
+const (
+	diskWorking diskState = iota
+	diskFailing
+	diskStalled
+)
+
+func stateAfter(result error) diskState {
+	if result == nil {
+		return diskWorking
+	}
+	if result == ErrStalled {
+		return diskStalled
+	}
+	return diskFailing
+}
+
+// recordResult stores the result of a write. If the state of the disk has changed, it logs that and calls
+// onChange.
 func (d *Disk) recordResult(err error) {
 	d.mu.Lock()
 	previous := d.lastErr
 	d.lastErr = err
 	d.mu.Unlock()
 
-	isSuccessUnchanged := (previous == nil) == (err == nil)
-	isStallUnchanged := (previous == ErrStalled) == (err == ErrStalled)
-	switch {
-	case isSuccessUnchanged && isStallUnchanged:
+	if stateAfter(err) == stateAfter(previous) {
 		return
-	case err != nil:
+	}
+	if err != nil {
 		d.log.Warn("the raft log can't be written: this member takes no part in the group until it can",
 			"error", err)
-	default:
+	} else {
 		d.log.Info("the raft log can be written again")
 	}
 	d.onChange()
@@ -148,18 +164,24 @@ func (d *Disk) writeOnce(op string, write func() error) (err error) {
 		<-stallRecorded
 	}
 
-	// Remember a slow write, so that the next ones get more time. The timeout is twice the slowest write, so a
-	// write below minStall/2 would not raise it. A write of maxStall or more is a stall with any timeout.
-	took := time.Since(began)
-	if took > minStall/2 && took < maxStall {
-		d.mu.Lock()
-		d.slowestWrite = max(d.slowestWrite, took)
-		d.lastSlowWrite = time.Now()
-		d.mu.Unlock()
-	}
-
+	d.rememberIfSlow(time.Since(began))
 	d.recordResult(err)
 	return err
+}
+
+// rememberIfSlow records the duration of a slow write, so that the next writes get more time.
+func (d *Disk) rememberIfSlow(took time.Duration) {
+	if took <= minStall/2 {
+		return // twice this duration would not raise the timeout
+	}
+	if took >= maxStall {
+		return // this is a stall with any timeout
+	}
+
+	d.mu.Lock()
+	d.slowestWrite = max(d.slowestWrite, took)
+	d.lastSlowWrite = time.Now()
+	d.mu.Unlock()
 }
 
 // stallTimeout returns after how long the next write counts as stalled.
@@ -193,18 +215,18 @@ func (d *Disk) writeWithRetries(op string, write func() error) error {
 // members are always retried.
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
-	if d.canYield() {
-		isConfiguration := func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }
-		if !slices.ContainsFunc(logs, isConfiguration) {
-			return d.writeOnce("raft.append", write)
-		}
+	if !d.canYield() {
+		return d.writeWithRetries("raft.append", write)
+	}
 
-		// Retry a change of the members. After a failure, raft would use a list of members that was neither
-		// stored nor sent to the others.
+	changesMembers := slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration })
+	if changesMembers {
+		// After an error, raft would use a list of members that was neither stored nor sent to the others.
 		d.retryingAsLeader.Store(true)
 		defer d.retryingAsLeader.Store(false)
+		return d.writeWithRetries("raft.append", write)
 	}
-	return d.writeWithRetries("raft.append", write)
+	return d.writeOnce("raft.append", write)
 }
 
 // StoreLog implements raft.LogStore.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"log"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -55,17 +56,11 @@ func NewLogger(l *slog.Logger) hclog.Logger {
 
 // Log implements hclog.Logger.
 func (l *raftLogger) Log(level hclog.Level, msg string, args ...any) {
+	// Errors count as warnings. Most are about members that are down, raft retries them forever, and none is fatal.
+	isWarning := level == hclog.Warn || level == hclog.Error
 	slogLevel := slog.LevelDebug
-	switch level {
-	case hclog.Warn:
+	if isWarning && l.recent.tryRecord(msg, time.Now()) {
 		slogLevel = slog.LevelWarn
-	case hclog.Error:
-		// Most errors are about members that are down. Raft retries them forever, and none is fatal.
-		slogLevel = slog.LevelWarn
-	}
-
-	if slogLevel == slog.LevelWarn && !l.recent.tryRecord(msg, time.Now()) {
-		slogLevel = slog.LevelDebug
 	}
 	if !l.log.Enabled(context.Background(), slogLevel) {
 		return
@@ -114,7 +109,7 @@ func (l *raftLogger) ImpliedArgs() []any { return l.args }
 func (l *raftLogger) With(args ...any) hclog.Logger {
 	return &raftLogger{
 		log:    l.log.With(args...),
-		args:   append(l.args[:len(l.args):len(l.args)], args...),
+		args:   append(slices.Clip(l.args), args...),
 		recent: l.recent,
 	}
 }
