@@ -43,18 +43,10 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	defer stop()
 
 	for {
-		leaderSite, _ := n.leader(r)
-		isMemberWithLeader := leaderSite != "" && !n.isNotInConfiguration(r) && !n.Removed()
-		if isMemberWithLeader {
-			// Nothing has to be founded or joined. Keep the two lists of members on disk up to date, in the
-			// file of servers and in the file of known addresses, and check again later.
+		if n.isMemberWithLeader(r) {
+			// Nothing has to be founded or joined, so check again later.
 			n.setWaiting("")
-			if err := n.storeServers(); err != nil {
-				n.log.Debug("the list of members was not stored", "error", err)
-			}
-			if stored := n.stored.Load(); n.CaughtUp() && !stored.New {
-				n.known.SetMembers(stored.Others)
-			}
+			n.storeMemberLists()
 			n.checkOtherGroup(ctx)
 
 			pauses.reset()
@@ -62,7 +54,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-reconfigured: // Repair reads the stored list, so update it at once
+			case <-reconfigured: // the members have changed, so store them at once
 			case <-time.After(4 * n.cfg.Timeouts.Heartbeat):
 			}
 			continue
@@ -90,6 +82,26 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		if !pause(ctx, delay) {
 			return
 		}
+	}
+}
+
+// isMemberWithLeader reports whether this agent sees a leader, and is still a member of that leader's group.
+func (n *Node) isMemberWithLeader(r *raft.Raft) bool {
+	if leaderSite, _ := n.leader(r); leaderSite == "" {
+		return false
+	}
+	isExcluded := n.isNotInConfiguration(r) || n.Removed()
+	return !isExcluded
+}
+
+// storeMemberLists updates the two lists of members that this agent keeps on disk beside the raft log: the file
+// of servers, which Repair reads, and the file of known addresses.
+func (n *Node) storeMemberLists() {
+	if err := n.storeServers(); err != nil {
+		n.log.Debug("the list of members was not stored", "error", err)
+	}
+	if stored := n.stored.Load(); n.CaughtUp() && !stored.New {
+		n.known.SetMembers(stored.Others)
 	}
 }
 
@@ -130,11 +142,12 @@ func (n *Node) setWaiting(reason string) {
 	n.waitingReason = reason
 	n.mu.Unlock()
 
-	switch {
-	case !changed || reason == "" || reason == electingReason:
-	case n.Removed():
+	if !changed || reason == "" || reason == electingReason {
+		return
+	}
+	if n.Removed() {
 		n.log.Warn("this site was removed from its group", "reason", reason)
-	default:
+	} else {
 		n.log.Warn("the group has no root yet", "reason", reason)
 	}
 }
@@ -149,15 +162,14 @@ func (n *Node) isNotInConfiguration(r *raft.Raft) bool {
 // canElectItself reports whether this member is the only one with a vote, and is a follower. It can then start an
 // election immediately.
 func (n *Node) canElectItself(r *raft.Raft) bool {
-	voters := 0
-	isVoter := false
+	var voters []string
 	for _, s := range n.Servers() {
 		if s.Voter {
-			voters++
-			isVoter = isVoter || s.ID == string(n.id)
+			voters = append(voters, s.ID)
 		}
 	}
-	return isVoter && voters == 1 && r.State() == raft.Follower
+	isOnlyVoter := len(voters) == 1 && voters[0] == string(n.id)
+	return isOnlyVoter && r.State() == raft.Follower
 }
 
 // foundOrJoin makes one attempt to get this member into its group. It asks the other members for their
@@ -190,14 +202,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 			continue
 		}
 
-		hello := n.newRaftHello()
-		hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
-			Member:    n.member(),
-			LastIndex: r.LastIndex(),
-			Servers:   n.ownServerIDs(),
-		}}
-		const anySite = "" // the leader's site is not known here
-		_, err := n.callRaftListener(ctx, leaderAddr, anySite, hello)
+		err := n.sendJoinRequest(ctx, r, leaderAddr)
 		if err == nil {
 			// This is no failure. The text becomes the reason for waiting, until the leader has added this member.
 			return errors.New("asked the root to join the group")
@@ -209,6 +214,19 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		return errors.Join(joinErrs...)
 	}
 	return n.explainNoLeaderNamed(mayFound, askErr)
+}
+
+// sendJoinRequest asks the leader at a raft address to add this member.
+func (n *Node) sendJoinRequest(ctx context.Context, r *raft.Raft, leaderAddr string) error {
+	hello := n.newRaftHello()
+	hello.Purpose = &treev1.RaftHello_Join{Join: &treev1.JoinRequest{
+		Member:    n.member(),
+		LastIndex: r.LastIndex(),
+		Servers:   n.ownServerIDs(),
+	}}
+	const anySite = "" // the leader's site is not known here
+	_, err := n.callRaftListener(ctx, leaderAddr, anySite, hello)
+	return err
 }
 
 // checkNoMemberMissing returns an error if some member has not answered. That member may have a log, so the
@@ -241,6 +259,7 @@ func (n *Node) explainNoLeaderNamed(mayFound bool, askErr error) error {
 		return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
 			"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", formerName, formerName)
 	}
+	// This member has no log, but remembers exactly one other voter.
 	if mayFound && len(n.formerVoters()) == 1 {
 		return errors.Join(errors.New("this member lost its raft log while a third member was joining: start all "+
 			"members, and if they elect no root, create the group again"), askErr)
@@ -261,10 +280,14 @@ func anyHasLog(answers map[string]*treev1.IdentifyResponse) bool {
 
 // missingLaterMembers returns the members that have joined after the founding and have not answered. They may
 // have the group's log. The file of known addresses has these members, but the configuration does not.
-func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(n.known.Members())), func(site string) bool {
-		return answers[site] != nil || n.cfg.Members[site] != ""
-	})
+func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) (missing []string) {
+	for _, site := range slices.Sorted(maps.Keys(n.known.Members())) {
+		isFoundingMember := n.cfg.Members[site] != ""
+		if !isFoundingMember && answers[site] == nil {
+			missing = append(missing, site)
+		}
+	}
+	return missing
 }
 
 // FormerName returns the old name of a renamed site that was the only member of its group. Such a site is
@@ -361,32 +384,10 @@ func (n *Node) askMembers(ctx context.Context) (map[string]*treev1.IdentifyRespo
 // member is the founder. Otherwise the error describes what prevents that. answers has the identities of the
 // other members.
 func (n *Node) foundGroup(ctx context.Context, r *raft.Raft, answers map[string]*treev1.IdentifyResponse) error {
-	conf := raft.Configuration{}
-	for _, site := range slices.Sorted(maps.Keys(n.cfg.Members)) {
-		incarnation := n.cfg.Incarnation
-		if site != n.cfg.Site {
-			identity := answers[site]
-			if !maps.Equal(identity.GetFounding(), n.cfg.Members) {
-				return fmt.Errorf("raft.members differs: %s lists %s, %s lists %s: write the same list at "+
-					"all members", site, formatMembers(identity.GetFounding()), n.cfg.Site,
-					formatMembers(n.cfg.Members))
-			}
-			if identity.GetStandby() {
-				// A standby joins after the founding.
-				continue
-			}
-			incarnation = identity.GetIncarnation()
-			// The incarnation becomes part of the server ID, so it must not contain a separator.
-			if incarnation == "" || strings.ContainsAny(incarnation, "/ |") {
-				return fmt.Errorf("%s has incarnation %q", site, incarnation)
-			}
-		}
-		conf.Servers = append(conf.Servers, raft.Server{
-			ID:      serverID(site, incarnation),
-			Address: raft.ServerAddress(n.cfg.Members[site]),
-		})
+	conf, err := n.foundingConfiguration(answers)
+	if err != nil {
+		return err
 	}
-
 	if n.founder() != n.cfg.Site {
 		return fmt.Errorf("waiting for %s to found the group", n.founder())
 	}
@@ -402,6 +403,36 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft, answers map[string]
 		n.campaign(ctx)
 	}
 	return nil
+}
+
+// foundingConfiguration returns the first raft configuration of the group. It fails if another founding member
+// has a different list of members, or an invalid incarnation.
+func (n *Node) foundingConfiguration(answers map[string]*treev1.IdentifyResponse) (raft.Configuration, error) {
+	var servers []raft.Server
+	for _, site := range slices.Sorted(maps.Keys(n.cfg.Members)) {
+		addr := raft.ServerAddress(n.cfg.Members[site])
+		if site == n.cfg.Site {
+			servers = append(servers, raft.Server{ID: serverID(site, n.cfg.Incarnation), Address: addr})
+			continue
+		}
+
+		identity := answers[site]
+		if !maps.Equal(identity.GetFounding(), n.cfg.Members) {
+			return raft.Configuration{}, fmt.Errorf("raft.members differs: %s lists %s, %s lists %s: write the same list at "+
+				"all members", site, formatMembers(identity.GetFounding()), n.cfg.Site, formatMembers(n.cfg.Members))
+		}
+		if identity.GetStandby() {
+			continue // a standby joins after the founding
+		}
+
+		// The incarnation becomes part of the server ID, so it must not contain a separator.
+		incarnation := identity.GetIncarnation()
+		if incarnation == "" || strings.ContainsAny(incarnation, "/ |") {
+			return raft.Configuration{}, fmt.Errorf("%s has incarnation %q", site, incarnation)
+		}
+		servers = append(servers, raft.Server{ID: serverID(site, incarnation), Address: addr})
+	}
+	return raft.Configuration{Servers: servers}, nil
 }
 
 func formatMembers(members map[string]string) string {
@@ -474,8 +505,9 @@ func (n *Node) findOtherGroupAmongCallers(ctx context.Context) string {
 	}
 
 	site := slices.Min(slices.Collect(maps.Keys(answers)))
-	// This headquarters was restored, so the caller is a member of the headquarters from before the restore.
-	if n.Catalog().Recovery() != nil && n.cfg.isHeadquarters() {
+	wasRestored := n.Catalog().Recovery() != nil
+	if wasRestored && n.cfg.isHeadquarters() {
+		// The caller is a member of the headquarters from before the restore.
 		return formerMemberMessage(site)
 	}
 	return fmt.Sprintf("this agent has founded a second group %s, although it is a member of that of %s: add that member "+
