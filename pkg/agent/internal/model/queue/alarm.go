@@ -33,6 +33,9 @@ func (a *alarm) set(mu *sync.Mutex, after time.Duration, f func()) {
 	a.due = time.Now().Add(after)
 }
 
+// isSet reports whether the alarm is still due to call its function.
+func (a *alarm) isSet() bool { return a.timer != nil }
+
 func (a *alarm) stop() {
 	if a.timer != nil {
 		a.timer.Stop()

@@ -2,9 +2,10 @@ package queue
 
 import "time"
 
-// Each key costs memory, and so does the state of its pending ref. The sweep, and the loop that reads new
-// records from the catalog, may find a million keys at once. So they add such a backlog one repository at a
-// time, as the queue drains. The keys of pushes are always added at once.
+// Each key costs memory, and so does the state of its pending ref. The sweep, which compares the whole registry
+// with the catalog, may find a million keys at once. So may the loop that reads new records from the catalog.
+// They add such a backlog one repository at a time, as the queue drains. The keys of pushes are always added at
+// once.
 
 // defaultBacklog is the default of Queue.Backlog. A key and its pending ref take nearly 2 kB.
 const defaultBacklog = 2_000
@@ -19,12 +20,11 @@ func (q *Queue) Full() bool {
 	return q.lenLocked() >= q.Backlog
 }
 
-// Admits reports whether the caller may add the keys of another repository of its backlog. If it admits a
-// repository to a full queue, it records the time, so the call is not a pure query.
+// Admits reports whether the caller may add the keys of another repository of its backlog. That is so if the
+// queue is not full.
 //
-// A key is stuck if it fails, or waits for a rollout. Such keys must not delay the rest of the backlog. So a
-// queue that is full only because of them still admits one repository a second. Keys that wait for the registry,
-// the link or the end of a freeze are not stuck, because new keys would only wait for the same event.
+// Stuck keys must not delay the rest of the backlog. So a queue that is full only because of them still admits
+// one repository a second. Admits records the time of such an admission, so it is not a pure query.
 func (q *Queue) Admits() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -32,16 +32,26 @@ func (q *Queue) Admits() bool {
 	if q.lenLocked() < q.Backlog {
 		return true
 	}
-
-	// Count the stuck keys: the failed keys, minus the keys that wait for the registry, plus the keys that
-	// wait for a rollout (the events Set and RolloutEnd).
-	stuck := max(0, len(q.failures)-q.countWaits(Registry)) + q.countWaits(Set|RolloutEnd)
-	if q.lenLocked()-stuck >= q.Backlog || time.Since(q.lastAdmitted) < time.Second {
+	if q.lenLocked()-q.countStuck() >= q.Backlog {
+		return false // the queue is full even without the stuck keys
+	}
+	if time.Since(q.lastAdmitted) < time.Second {
 		return false
 	}
 
 	q.lastAdmitted = time.Now()
 	return true
+}
+
+// countStuck returns the number of keys that fail, or wait for a rollout. The caller holds q.mu.
+//
+// Keys that wait for the registry, the link or the end of a freeze are not stuck, because new keys would only
+// wait for the same event.
+func (q *Queue) countStuck() int {
+	// The keys that wait for the registry are among the failures, too.
+	failing := max(0, len(q.failures)-q.countWaits(Registry))
+	waitingForRollout := q.countWaits(Set | RolloutEnd)
+	return failing + waitingForRollout
 }
 
 // Prompted returns the keys that are queued, active or waiting because of a notification, a change in the

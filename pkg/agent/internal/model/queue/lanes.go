@@ -12,8 +12,8 @@ import (
 //   - Each priority has a lane for keys that need no content, as far as is known. Its workers never wait for the link.
 //   - A key that must fetch content moves to a permit lane for its priority and its size. The places of such a lane
 //     are called permits.
-//   - The sweep has two lanes, which share their workers: oldLane for the many known tags that are not published,
-//     and sweptLane for the rest.
+//   - The sweep, which compares the whole registry with the catalog, has two lanes that share their workers:
+//     oldLane for the many known tags that are not published, and sweptLane for the rest.
 //
 // One repository may use only some of the workers of a lane. Its further keys are set aside in an overflow
 // list, so that they do not block the keys behind them.
@@ -22,7 +22,8 @@ import (
 type lane struct {
 	// priority is not set for the lanes of the sweep.
 	priority transferv1.Priority
-	// permitClass is 0 if the keys are not known to need content. In a permit lane it counts from 1: see permitLane.
+	// permitClass tells the permit lanes of a priority apart, mostly by the size of their images. It counts
+	// from 1. It is 0 if the keys are not known to need content, and -1 only in noLane.
 	permitClass int
 	// isOld marks the lane for keys with the cause SweptOld.
 	isOld bool
@@ -72,7 +73,7 @@ type lanes struct {
 	lastTicket uint64
 	sweptCount int // the number of keys that were taken from the lanes of the sweep
 
-	// ready has the queued keys of each lane, ordered by ticket.
+	// ready has the queued keys of each lane, ordered by ticket. An empty list is deleted, here and in overflow.
 	ready map[lane]sorted.Set[entry]
 	// overflow has the keys that were set aside because their repository already uses all the workers that it may.
 	overflow map[quota]sorted.Set[entry]
@@ -146,39 +147,47 @@ func (ls *lanes) hasRoomFor(l lane, repository string) bool {
 // add puts a key into its lane.
 func (ls *lanes) add(e entry) { putEntry(ls.ready, e.lane, e) }
 
-// remove takes a waiting key out of its lane.
+// remove takes a queued key out of its lane, or out of the overflow if it was set aside.
 func (ls *lanes) remove(e entry) {
-	if dropEntry(ls.ready, e.lane, e) {
-		// This key may have come back from the overflow to use a free worker. Now that it leaves, bring back
-		// the next key of its repository instead.
-		ls.readmit(e.lane, e.key.Repository)
-	} else {
+	if wasReady := dropEntry(ls.ready, e.lane, e); !wasReady {
 		dropEntry(ls.overflow, quota{e.lane, e.key.Repository}, e)
+		return
 	}
+
+	// This key may have come back from the overflow to use a free worker. Now that it leaves, bring back the
+	// next key of its repository instead.
+	ls.readmit(e.lane, e.key.Repository)
 }
 
 // take returns the next key for which a worker is free, and counts it as active. Higher priorities come first,
 // and the lanes of the sweep come last.
-func (ls *lanes) take() (e entry, ok bool) {
+func (ls *lanes) take() (entry, bool) {
 	for p := transferv1.Priority_PRIORITY_URGENT; p > 0; p-- {
-		for class := range len(permits) + 1 { // the lane without content, and then each permit lane
-			if e, ok = ls.takeFrom(lane{priority: p, permitClass: class}); ok {
+		// Class 0 is the lane without content, and the others are the permit lanes.
+		for class := 0; class <= len(permits); class++ {
+			if e, ok := ls.takeFrom(lane{priority: p, permitClass: class}); ok {
 				return e, true
 			}
 		}
 	}
+	return ls.takeFromSweep()
+}
 
+// takeFromSweep is take for the two lanes of the sweep. It prefers sweptLane, except when it is the turn of
+// oldLane.
+func (ls *lanes) takeFromSweep() (entry, bool) {
 	order := []lane{sweptLane, oldLane}
-	if ls.sweptCount%oldEvery == oldEvery-1 {
+	if isOldTurn := (ls.sweptCount+1)%oldEvery == 0; isOldTurn {
 		order = []lane{oldLane, sweptLane}
 	}
+
 	for _, l := range order {
-		if e, ok = ls.takeFrom(l); ok {
+		if e, ok := ls.takeFrom(l); ok {
 			ls.sweptCount++
-			break
+			return e, true
 		}
 	}
-	return e, ok
+	return entry{}, false
 }
 
 // takeFrom is take for one lane. It moves the keys whose repository may not have another worker to the

@@ -9,22 +9,28 @@ import (
 // so that small images do not wait behind large ones. Each pair of a priority and a class has a lane, in which keys
 // wait for its permits.
 
-// permits is the number of deliveries of one priority that may fetch content at once, indexed by
-// lane.permitClass-1.
-//
-// The first six numbers are for images below 1 MiB, 8 MiB, 64 MiB, 512 MiB and 4 GiB, and for larger images.
-// It takes many small images to fill a link, but only a few large images. The last two numbers are for
-// lastInClassLane and clientLane, which take images of any size.
-var permits = [...]int{32, 16, 8, 8, 8, 8, 16, 16}
+// permits has, for each permit class, the number of deliveries of one priority that may fetch content at once.
+// It takes many small images to fill a link, but only a few large images. The classes count from 1, so the index
+// is lane.permitClass-1.
+var permits = [...]int{
+	32, // 1: images below 1 MiB
+	16, // 2: images below 8 MiB
+	8,  // 3: images below 64 MiB
+	8,  // 4: images below 512 MiB
+	8,  // 5: images below 4 GiB
+	8,  // 6: larger images
+	16, // 7: images of any size that go after all others of their priority
+	16, // 8: images of any size that a client waits for
+}
 
-// These are values of lane.permitClass.
+// These are the last three permit classes.
 const (
-	largestImageLane = len(permits) - 2 // for images of 4 GiB and more
-	lastInClassLane  = len(permits) - 1 // for images that go after all others of their priority
-	clientLane       = len(permits)     // for images that a client waits for
+	largestImageLane = len(permits) - 2
+	lastInClassLane  = len(permits) - 1
+	clientLane       = len(permits)
 )
 
-// maxSmallestImage is the size of the largest image in the first permit lane.
+// maxSmallestImage is the size of the largest image in permit class 1.
 const maxSmallestImage = 1<<20 - 1
 
 // permitLane returns the lane for a delivery that fetches content. rank has its priority and, in Left, the
@@ -38,10 +44,11 @@ func permitLane(rank transfer.Rank) lane {
 		return lane{priority: rank.Priority, permitClass: lastInClassLane}
 	}
 
-	// The smallest images get the permit class 1, and each larger size class gets the next one, up to
-	// largestImageLane.
-	classesAboveSmallest := rank.SizeClass() - transfer.Rank{Left: maxSmallestImage}.SizeClass()
-	return lane{priority: rank.Priority, permitClass: min(1+max(classesAboveSmallest, 0), largestImageLane)}
+	// Rank.SizeClass grows by one whenever the size grows eightfold, and so does the permit class.
+	smallest := transfer.Rank{Left: maxSmallestImage}
+	stepsAboveSmallest := max(rank.SizeClass()-smallest.SizeClass(), 0)
+	class := min(1+stepsAboveSmallest, largestImageLane)
+	return lane{priority: rank.Priority, permitClass: class}
 }
 
 // Acquire asks for a permit to fetch content in the running attempt for k, and reports whether the attempt may
@@ -55,15 +62,15 @@ func (q *Queue) Acquire(k Key, rank transfer.Rank) (mayFetch bool) {
 
 	wanted := permitLane(rank)
 	e, active := q.active[k]
-
-	// The attempt may fetch without a new permit in three cases: the key is not active, a caller of Take has
-	// the key, or the key already has a permit of the same or a higher class.
-	if !active || e.lane == noLane || e.lane.permitClass >= wanted.permitClass {
-		return true
+	if !active || e.lane == noLane {
+		return true // the attempt does not run in a lane, as after Take, so no limit applies to it
+	}
+	if e.lane.permitClass >= wanted.permitClass {
+		return true // the key keeps the permit that it has, of the same or a higher class
 	}
 
+	e.wantedLane = wanted // Finish queues the key there if it gets no permit now
 	hasFreePermit := q.lanes.hasRoom(wanted) && q.lanes.hasRoomFor(wanted, k.Repository)
-	e.wantedLane = wanted
 	if hasFreePermit {
 		q.lanes.freeWorker(e)
 		e.lane = wanted

@@ -29,7 +29,8 @@ type Key struct {
 	Repository, Tag, Digest string
 }
 
-// Cause is why a key is processed. If a key is added for several causes, the lowest value applies.
+// Cause is why a key is processed. A key is either prompted by some change, or found by the sweep, which
+// compares the whole registry with the catalog. If a key is added for several causes, the lowest value applies.
 type Cause int
 
 const (
@@ -143,28 +144,26 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 		return
 	}
 
-	w := q.waits[key]
+	endedWait := q.waits[key]
 	q.endWait(key)
 
 	if _, active := q.active[key]; active {
-		if earlierCause, isReadded := q.readded[key]; !isReadded || cause < earlierCause {
-			q.readded[key] = cause
-		}
+		q.markReadded(key, cause)
 		return
 	}
 
 	e, queued := q.queued[key]
-	// The sweep leaves a queued key alone, unless its new cause ranks higher, which means a lower value.
-	if queued && cause != Prompted && e.cause <= cause {
-		return
+	isFromSweep := cause != Prompted
+	if queued && isFromSweep && e.cause <= cause {
+		return // the cause for which the key is queued still applies
 	}
 	if !queued {
 		e = entry{key: key, ticket: q.lanes.nextTicket()}
 	}
 	// The ticket is the key's place in the line. A key that has waited for the registry gets its old place
 	// back.
-	if w != nil && w.events&Registry != 0 {
-		e.ticket = w.ticket
+	if endedWait != nil && endedWait.events&Registry != 0 {
+		e.ticket = endedWait.ticket
 	}
 
 	e.cause = cause
@@ -172,6 +171,15 @@ func (q *Queue) addLocked(key Key, cause Cause) {
 		q.unranked[key] = true
 	}
 	q.enqueue(e, laneFor(cause))
+}
+
+// markReadded notes that an active key must be processed again, for the lowest of the causes for which it was
+// added during its attempt. The caller holds q.mu.
+func (q *Queue) markReadded(key Key, cause Cause) {
+	if earlier, ok := q.readded[key]; ok {
+		cause = min(cause, earlier)
+	}
+	q.readded[key] = cause
 }
 
 // enqueue puts a key into a lane, and takes it out of any other.
@@ -232,18 +240,10 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 		q.rankNewKeys(priority)
 
 		q.mu.Lock()
-		e, ok := q.lanes.take()
-		if ok {
-			delete(q.queued, e.key)
-			// A key that stood in a permit lane may also wait for other events. It runs now, so end that wait.
-			q.endWait(e.key)
-			e.seenEvents = 0
-			q.active[e.key] = e
-			q.signal() // More keys may be ready, so pass the signal on.
-		}
+		key, ok := q.activateNext()
 		q.mu.Unlock()
 		if ok {
-			return e.key, true
+			return key, true
 		}
 
 		select {
@@ -254,8 +254,25 @@ func (q *Queue) next(ctx context.Context, priority func(Key) transferv1.Priority
 	}
 }
 
-// rankNewKeys moves newly prompted keys to the lane of their priority. It leaves a key that already waits for
-// a permit where it is. Add can't call priority itself, since the callers of Add hold locks.
+// activateNext makes the next key active for which a worker is free. It returns false if there is none. The
+// caller holds q.mu.
+func (q *Queue) activateNext() (Key, bool) {
+	e, ok := q.lanes.take()
+	if !ok {
+		return Key{}, false
+	}
+
+	delete(q.queued, e.key)
+	// A key that was queued for a permit may also wait for other events. It runs now, so end that wait.
+	q.endWait(e.key)
+	e.seenEvents = 0
+	q.active[e.key] = e
+	q.signal() // More keys may be ready, so pass the signal on.
+	return e.key, true
+}
+
+// rankNewKeys moves newly prompted keys to the lane of their priority. Add can't call priority itself, since
+// the callers of Add hold locks. If priority is nil, rankNewKeys only empties q.unranked.
 func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	q.mu.Lock()
 	keys := slices.Collect(maps.Keys(q.unranked))
@@ -270,12 +287,22 @@ func (q *Queue) rankNewKeys(priority func(Key) transferv1.Priority) {
 	for _, k := range keys {
 		l := lane{priority: priority(k)}
 		q.mu.Lock()
-		e, queued := q.queued[k]
-		isInPriorityLane := queued && e.cause == Prompted && e.lane.needsNoContent()
-		if isInPriorityLane && e.lane != l {
-			q.enqueue(e, l)
-		}
+		q.moveToPriorityLane(k, l)
 		q.mu.Unlock()
+	}
+}
+
+// moveToPriorityLane moves a prompted key to the lane l. The caller holds q.mu.
+func (q *Queue) moveToPriorityLane(k Key, l lane) {
+	e, queued := q.queued[k]
+	if !queued || e.cause != Prompted {
+		return // the key has moved on since it was added
+	}
+	if !e.lane.needsNoContent() {
+		return // the key already waits for a permit, and stays in that line
+	}
+	if e.lane != l {
+		q.enqueue(e, l)
 	}
 }
 
@@ -373,5 +400,10 @@ func (q *Queue) HasSwept() bool {
 			}
 		}
 	}
-	return slices.ContainsFunc(slices.Collect(maps.Values(q.readded)), isSwept)
+	for _, cause := range q.readded {
+		if isSwept(cause) {
+			return true
+		}
+	}
+	return false
 }

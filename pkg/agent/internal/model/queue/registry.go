@@ -24,53 +24,74 @@ type slowStart struct {
 	futilePauses int
 }
 
+// isPaused reports whether a pause is running.
+func (s *slowStart) isPaused() bool { return s.window == 0 && s.alarm.isSet() }
+
 // updateSlowStart is called after each attempt. After a refusal by the registry it begins a pause, and after
-// any other result it lets the next key run. It never extends a pause, because keys with their own backoff
-// could then make the pause endless. The caller holds q.mu.
+// any other result it lets the next key run. The caller holds q.mu.
 func (q *Queue) updateSlowStart(k Key, result Result) {
 	s := &q.slowStart
-	switch {
-	case result.Wait&Registry != 0:
-		// Begin a pause unless one is running, which is so if the window is 0 and the alarm is set. The pause
-		// lasts until the registry is expected to work again, but at most BackoffMax.
-		if s.window > 0 || s.alarm.timer == nil {
-			s.window = 0
-			s.running = map[Key]bool{}
-			s.pending = nil
-			s.alarm.set(&q.mu, min(time.Until(result.Reopens), BackoffMax), q.widenWindow)
+	if isRefused := result.Wait&Registry != 0; isRefused {
+		// Never extend a pause, because keys with their own backoff could then make it endless.
+		if !s.isPaused() {
+			q.beginPause(result.Reopens)
 		}
-	case s.running[k]:
+		return
+	}
+
+	if s.running[k] {
 		delete(s.running, k)
 		s.futilePauses = 0
 		q.fillWindow()
 	}
 }
 
+// beginPause closes the window until reopens, when the registry is expected to work again. The pause lasts at
+// most BackoffMax.
+func (q *Queue) beginPause(reopens time.Time) {
+	s := &q.slowStart
+	s.window = 0
+	s.running = map[Key]bool{}
+	s.pending = nil
+	s.alarm.set(&q.mu, min(time.Until(reopens), BackoffMax), q.widenWindow)
+}
+
 // widenWindow ends the pause, or doubles the window. The alarm calls it with q.mu held.
 func (q *Queue) widenWindow() {
 	s := &q.slowStart
-	if s.window == 0 {
-		s.pending = slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
-		// The registry may always refuse some keys and accept the others. So that the same keys do not always
-		// go first, order the keys by their failures, fewest first, after every second futile pause.
-		if s.futilePauses%2 == 1 {
-			slices.SortStableFunc(s.pending, func(a, b *waiter) int { return q.failures[a.key] - q.failures[b.key] })
-		}
-		s.futilePauses++
+	if endsPause := s.window == 0; endsPause {
+		s.pending = q.orderRegistryWaiters()
+		s.futilePauses++ // updateSlowStart resets this as soon as a key gets through
+		s.window = 1
+	} else {
+		s.window *= 2
 	}
 
-	s.window = max(1, 2*s.window)
 	q.fillWindow()
 	if len(s.pending) > 0 {
 		s.alarm.set(&q.mu, rampStep, q.widenWindow)
 	}
 }
 
+// orderRegistryWaiters returns the keys that wait for the registry, in the order in which they run after a pause.
+// That is usually by priority, and then first come, first served.
+func (q *Queue) orderRegistryWaiters() []*waiter {
+	waiters := slices.SortedFunc(maps.Values(q.waiters[Registry]), byRank)
+
+	// The registry may always refuse some keys and accept the others. So that the same keys do not always go
+	// first, the keys with the fewest failures go first after every second futile pause.
+	if q.slowStart.futilePauses%2 == 1 {
+		slices.SortStableFunc(waiters, func(a, b *waiter) int { return q.failures[a.key] - q.failures[b.key] })
+	}
+	return waiters
+}
+
 // fillWindow queues pending keys until the window is full. It skips keys whose wait has ended in the meantime.
 func (q *Queue) fillWindow() {
 	s := &q.slowStart
 	for len(s.pending) > 0 && len(s.running) < s.window {
-		if w := s.pending[0]; q.waits[w.key] == w {
+		w := s.pending[0]
+		if stillWaits := q.waits[w.key] == w; stillWaits {
 			s.running[w.key] = true
 			q.addLocked(w.key, w.cause)
 		}

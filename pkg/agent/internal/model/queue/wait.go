@@ -3,6 +3,7 @@ package queue
 import (
 	"cmp"
 	"maps"
+	"math/bits"
 	"slices"
 	"time"
 )
@@ -43,9 +44,9 @@ const (
 
 // each yields the single events of a combination.
 func (e Event) each(yield func(Event) bool) {
-	for rest := e; rest != 0; rest &= rest - 1 { // each round clears the lowest bit
-		lowestBit := rest & -rest
-		if !yield(lowestBit) {
+	for i := range bits.Len16(uint16(e)) {
+		single := Event(1) << i
+		if e&single != 0 && !yield(single) {
 			return
 		}
 	}
@@ -87,7 +88,7 @@ type waiter struct {
 }
 
 // hasTimeout reports whether the wait has a timeout. w may be nil.
-func (w *waiter) hasTimeout() bool { return w != nil && w.alarm.timer != nil }
+func (w *waiter) hasTimeout() bool { return w != nil && w.alarm.isSet() }
 
 // Finish ends the attempt for a key, and begins the wait that the result asks for. If an awaited event has
 // happened during the attempt, the wait ends at once, so no event is missed.
@@ -96,16 +97,9 @@ func (q *Queue) Finish(key Key, result Result) {
 	defer q.mu.Unlock()
 
 	e := q.release(key)
-	readdedCause, isReadded := q.readded[key]
+	readdedCause, isReadded := q.readded[key] // whether the key was added again during the attempt
 	delete(q.readded, key)
-
-	// A failure adds to the count, and any other result resets it. The exception is a wait for a permit, which only
-	// interrupts the attempt.
-	if result.Failed {
-		q.failures[key]++
-	} else if result.Wait&Permit == 0 {
-		delete(q.failures, key)
-	}
+	q.updateFailures(key, result)
 	if q.stopped {
 		return
 	}
@@ -114,31 +108,49 @@ func (q *Queue) Finish(key Key, result Result) {
 		// The sweep only finds work. A key that must wait without having failed continues as prompted work.
 		e.cause = Prompted
 	}
-	// A key waits for a permit by standing in the lane of that permit, and needs no waiter for it. Any other
-	// event, and a timeout, need a waiter. A key can have both.
-	if result.Wait&Permit != 0 {
-		q.enqueue(e, e.wantedLane)
-	}
-	waitsForOtherEvent := result.Wait&^(Permit|Timeout) != 0
-	if waitsForOtherEvent || result.After > 0 {
-		q.beginWait(e, result.Wait, result.After)
-	}
+	q.waitForResult(e, result)
 
-	// Queue the key again at once if it was added during the attempt, or if an awaited event has already
-	// happened.
+	// Queue the key at once if there is already a reason for the next attempt.
+	isUnfinished := result.Wait != 0
+	sawAwaitedEvent := e.seenEvents&result.Wait != 0
 	switch {
-	case isReadded && result.Wait != 0:
-		// The work for the first cause is not done yet, so that cause still counts.
-		q.addLocked(key, min(readdedCause, e.cause))
+	case isReadded && isUnfinished:
+		q.addLocked(key, min(readdedCause, e.cause)) // the first cause still counts
 	case isReadded:
 		q.addLocked(key, readdedCause)
-	case e.seenEvents&result.Wait != 0:
+	case sawAwaitedEvent:
 		q.addLocked(key, e.cause)
 	}
 
-	// Tell the link probes and the slow start how the attempt has ended. See the fields of Queue.
+	// The result also tells whether the keys that wait for the link, or for the registry, can go on.
 	q.planProbe(e, result)
 	q.updateSlowStart(key, result)
+}
+
+// updateFailures counts the failures of a key in a row. The caller holds q.mu.
+func (q *Queue) updateFailures(key Key, result Result) {
+	switch {
+	case result.Failed:
+		q.failures[key]++
+	case result.Wait&Permit != 0:
+		// A wait for a permit only interrupts the attempt, so the count stays.
+	default:
+		delete(q.failures, key)
+	}
+}
+
+// waitForResult makes a key wait for all that a result lists. The caller holds q.mu.
+func (q *Queue) waitForResult(e entry, result Result) {
+	// A key waits for a permit by standing in the lane of that permit.
+	if result.Wait&Permit != 0 {
+		q.enqueue(e, e.wantedLane)
+	}
+
+	// Any other event, and a timeout, need a waiter. The key may stand in that lane at the same time.
+	otherEvents := result.Wait &^ (Permit | Timeout)
+	if otherEvents != 0 || result.After > 0 {
+		q.beginWait(e, result.Wait, result.After)
+	}
 }
 
 // beginWait replaces the wait of a key. A timeout of 0 means that there is none. The caller holds q.mu.
@@ -190,7 +202,7 @@ func (q *Queue) WakeKey(events Event, k Key) {
 // wakeAll implements WakeIf. match may be nil. The caller holds q.mu.
 func (q *Queue) wakeAll(events Event, match func(Key) bool) {
 	if events&Link != 0 {
-		q.probes.reset()
+		q.probes.reset() // The keys try the link themselves now, so no probe needs to.
 	}
 
 	var waiters []*waiter
@@ -245,7 +257,7 @@ func (q *Queue) After(k Key, d time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !q.stopped {
-		q.beginWait(entry{key: k}, Timeout, max(d, 1))
+		q.beginWait(entry{key: k}, Timeout, max(d, time.Nanosecond))
 	}
 }
 
@@ -260,11 +272,18 @@ func (q *Queue) Later(k Key, d time.Duration) {
 
 	_, queued := q.queued[k]
 	_, isReadded := q.readded[k]
-	w := cmp.Or(q.waits[k], &waiter{entry: entry{key: k}})
-	isScheduled := w.hasTimeout() || queued || isReadded
-	if !q.stopped && !isScheduled {
-		q.beginWait(w.entry, w.events|Timeout, max(d, 1))
+	w := q.waits[k]
+	isScheduled := queued || isReadded || w.hasTimeout()
+	if q.stopped || isScheduled {
+		return
 	}
+
+	timeout := max(d, time.Nanosecond)
+	if w == nil {
+		q.beginWait(entry{key: k}, Timeout, timeout)
+		return
+	}
+	q.beginWait(w.entry, w.events|Timeout, timeout)
 }
 
 // WaitsFor reports whether a key waits for any of the events.
