@@ -25,9 +25,9 @@ var permits = [...]int{
 
 // These are the last three permit classes.
 const (
-	largestImageLane = len(permits) - 2
-	lastInClassLane  = len(permits) - 1
-	clientLane       = len(permits)
+	largestImageClass = len(permits) - 2
+	goesLastClass     = len(permits) - 1
+	clientWaitsClass  = len(permits)
 )
 
 // maxSmallestImage is the size of the largest image in permit class 1.
@@ -39,15 +39,15 @@ const maxSmallestImage = 1<<20 - 1
 func permitLane(rank transfer.Rank) lane {
 	switch {
 	case rank.ClientWaits:
-		return lane{priority: rank.Priority, permitClass: clientLane}
+		return lane{priority: rank.Priority, permitClass: clientWaitsClass}
 	case rank.Left >= transfer.LastInClass:
-		return lane{priority: rank.Priority, permitClass: lastInClassLane}
+		return lane{priority: rank.Priority, permitClass: goesLastClass}
 	}
 
 	// Rank.SizeClass grows by one whenever the size grows eightfold, and so does the permit class.
 	smallest := transfer.Rank{Left: maxSmallestImage}
 	stepsAboveSmallest := max(rank.SizeClass()-smallest.SizeClass(), 0)
-	class := min(1+stepsAboveSmallest, largestImageLane)
+	class := min(1+stepsAboveSmallest, largestImageClass)
 	return lane{priority: rank.Priority, permitClass: class}
 }
 
