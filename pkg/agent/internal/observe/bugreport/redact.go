@@ -20,9 +20,13 @@ var (
 	// secretKeyPattern matches the JSON and YAML keys whose values are secret.
 	secretKeyPattern = regexp.MustCompile(`(?i)` + secretName + `$`)
 
-	// urlPattern matches a URL. Its three submatches are the user information, the path, and the query
-	// together with the fragment.
-	urlPattern = regexp.MustCompile(`(?i)(?:https?|socks5h?)://(?:([^\s"/]*)@)?[^\s"\\/?#]*/?([^\s"\\?#]*)[?#]?((?:[^\s"\\]|\\+u)*)`)
+	// urlPattern matches a URL, which ends at a space or a quote.
+	urlPattern = regexp.MustCompile(`(?i)(?:https?|socks5h?)://` +
+		`(?:([^\s"/]*)@)?` + // submatch 1: the user information
+		`[^\s"\\/?#]*/?` + // the host
+		`([^\s"\\?#]*)` + // submatch 2: the path
+		`[?#]?((?:[^\s"\\]|\\+u)*)`) // submatch 3: the query and the fragment, with escapes such as \u0026
+
 	// publicPathPattern matches the URL paths of registries, of agents and of the manual, including
 	// punctuation that follows the URL in a sentence. Any other path may be a secret, like the path of a chat
 	// service's webhook.
@@ -32,11 +36,17 @@ var (
 	// secretForms match secrets by their form, or by the text that precedes them. The first submatch of each
 	// pattern is that preceding text, which is kept, or an empty "()". The rest of the match is redacted.
 	secretForms = []*regexp.Regexp{
+		// A private key in PEM format, even if its end is cut off.
 		regexp.MustCompile(`(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[\w\s+/=\\:,-]*?-----END [A-Z ]*-----|[\w\s+/=\\]*)`),
-		regexp.MustCompile(`()\beyJ[\w-]+\.[\w-]+\.[\w-]*`), // a JSON Web Token
-		regexp.MustCompile(`()\$2[abxy]\$\d\d\$[\w./]{53}`), // a hash in an htpasswd file
+		// A JSON Web Token.
+		regexp.MustCompile(`()\beyJ[\w-]+\.[\w-]+\.[\w-]*`),
+		// A bcrypt hash, as in an htpasswd file.
+		regexp.MustCompile(`()\$2[abxy]\$\d\d\$[\w./]{53}`),
+		// The value of the header Authorization or Cookie.
 		regexp.MustCompile(`(?i)((?:authorization|cookie)\\*"?[:=] *\[?)(?:` + quotedString + `|[^"\\\n]+)`),
+		// The credentials after "Bearer" or "Basic".
 		regexp.MustCompile(`(\b(?:[Bb]earer|Basic) +)[\w.~+/-]{8,}=*`),
+		// The value of a secret key or flag, as in password=x, "token": "x" or --secret x.
 		regexp.MustCompile(`(?i)(` + secretName + `\\*"?[:=] *\[?|--` + secretName + ` )(?:` + quotedString + `|[^\s"\\]+)`),
 	}
 )
@@ -88,13 +98,16 @@ func (m mask) hide(start, end int) {
 
 // hideAll hides every occurrence of secret.
 func (m mask) hideAll(secret string) {
-	for from := 0; ; {
+	from := 0
+	for {
 		i := strings.Index(m.text[from:], secret)
 		if i < 0 {
 			return
 		}
-		from += i + len(secret)
-		m.hide(from-len(secret), from)
+		start := from + i
+		end := start + len(secret)
+		m.hide(start, end)
+		from = end
 	}
 }
 
@@ -117,10 +130,11 @@ func (m mask) hideInURLs() {
 func (m mask) apply() string {
 	var out strings.Builder
 	for i, hidden := range m.hidden {
+		continuesRun := i > 0 && m.hidden[i-1]
 		switch {
 		case !hidden:
 			out.WriteByte(m.text[i])
-		case i == 0 || !m.hidden[i-1]:
+		case !continuesRun:
 			out.WriteString(redacted)
 		}
 	}

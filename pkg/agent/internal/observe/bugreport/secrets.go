@@ -121,7 +121,9 @@ func (s *secrets) addWebhook(address string) {
 		parts = append(parts, values...)
 	}
 
-	for _, part := range append(parts, u.RequestURI()) {
+	parts = append(parts, u.RequestURI()) // the whole path with the query
+
+	for _, part := range parts {
 		if len(part) < minURLTokenLength {
 			continue
 		}

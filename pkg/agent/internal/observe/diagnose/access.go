@@ -13,16 +13,16 @@ import (
 // certificate may do everything, withProblems later replaces the passed check with the problem "access-open".
 func (d *Doctor) checkAccess() Check {
 	const name = "access"
-	accessFile := d.Node.Catalog().Access()
+	table := d.Node.Catalog().Access()
+	usesTLS := d.Identity != nil
 
 	switch {
-	// Identity is nil without TLS. With TLS, the roles are unknown until the raft log is replayed, which needs
-	// a leader (the "root" in the text).
-	case d.Identity != nil && !d.Node.Replayed():
+	case usesTLS && !d.Node.Replayed():
+		// The roles are in the raft log, whose replay needs a leader (the "root" in the text).
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
-	case !access.Open(accessFile):
-		return pass(name, "roles apply: "+phrase.Count(len(accessFile.GetBindings()), "binding"))
-	case d.Identity == nil:
+	case !access.Open(table):
+		return pass(name, "roles apply: "+phrase.Count(len(table.GetBindings()), "binding"))
+	case !usesTLS:
 		return pass(name, "without TLS, only users of this machine can call the agent")
 	}
 	return pass(name, "no roles apply")

@@ -5,69 +5,76 @@ import (
 	"errors"
 	"strings"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // checkAuthority checks whether certificates can still be renewed if a member of headquarters is lost. That
-// requires a second member that has the certificate authority. It returns nil below headquarters, if the
-// fabric does not issue its own certificates, and if the result depends on members that can't be asked.
+// requires a second member that has the certificate authority.
 func (d *Doctor) checkAuthority(ctx context.Context) []Check {
-	if !d.Config.Headquarters() || d.Node.Catalog().Access().GetAuthority() == nil {
+	if !d.Config.Headquarters() {
 		return nil
+	}
+	if d.Node.Catalog().Access().GetAuthority() == nil {
+		return nil // the fabric does not issue its own certificates
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	// An error means that this agent has no usable authority. That is normal for some members, so it only sets
-	// hasOwn below.
 	_, err := d.Issuer.Authority(ctx)
 	if errors.Is(err, identity.ErrNotYetValid) {
 		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
 	}
+
+	// Any other error means that this agent has no usable authority, which is normal for some members.
 	holders := authorityHolders{
 		hasOwn:  err == nil,
 		dir:     d.Config.Authority.Dir,
 		problem: d.Issuer.AuthorityProblem(),
 	}
+	holders.holding, holders.lacking, holders.unreachable = d.askMembersForAuthority(ctx)
 
-	// Ask the other members whether they have the authority. Each answer is carried in a Check: CheckOK means
-	// yes, CheckFail means no, and checkUnknown means that the member can't be asked.
-	var sites, addrs []string
+	check := holders.evaluate()
+	if check.State == checkUnknown {
+		return nil // other checks report the members that can't be asked
+	}
+	return []Check{check}
+}
+
+// askMembersForAuthority asks all other members at once whether they have the authority. It returns the sites
+// that have it, that lack it, and that can't be asked.
+func (d *Doctor) askMembersForAuthority(ctx context.Context) (holding, lacking, unreachable []string) {
+	var others []*catalogv1.Member
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site && m.GetFabricAddress() != "" {
-			sites = append(sites, m.GetSite())
-			addrs = append(addrs, m.GetFabricAddress())
+			others = append(others, m)
 		}
 	}
-	results := inParallel(len(sites), func(i int) Check {
-		has, err := d.Issuer.PeerHasAuthority(ctx, addrs[i])
-		switch {
-		case err != nil:
-			return Check{State: checkUnknown}
-		case has:
-			return Check{State: CheckOK}
-		}
-		return Check{State: CheckFail}
+
+	type answer struct {
+		site string
+		has  bool
+		err  error
+	}
+	answers := inParallel(len(others), func(i int) answer {
+		has, err := d.Issuer.PeerHasAuthority(ctx, others[i].GetFabricAddress())
+		return answer{site: others[i].GetSite(), has: has, err: err}
 	})
 
-	for i, result := range results {
-		switch result.State {
-		case CheckOK:
-			holders.holding = append(holders.holding, sites[i])
-		case CheckFail:
-			holders.lacking = append(holders.lacking, sites[i])
+	for _, a := range answers {
+		switch {
+		case a.err != nil:
+			unreachable = append(unreachable, a.site)
+		case a.has:
+			holding = append(holding, a.site)
 		default:
-			holders.unreachable = append(holders.unreachable, sites[i])
+			lacking = append(lacking, a.site)
 		}
 	}
-
-	// Leave out an unknown result, since other checks report the members that can't be asked.
-	if c := holders.evaluate(); c.State != checkUnknown {
-		return []Check{c}
-	}
-	return nil
+	return holding, lacking, unreachable
 }
 
 // authorityHolders describes which members of headquarters have the current certificate authority.

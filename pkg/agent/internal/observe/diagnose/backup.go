@@ -21,18 +21,22 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 		return pass(backupCheckName, "a standby makes none")
 	}
 
-	// A new fabric needs no backup yet. A backup is due when the catalog's oldest record, which Since(0)
-	// yields first, is older than problem.BackupAge. It is also due when other machines depend on this
-	// headquarters.
-	snap := d.Node.Catalog()
-	due := false
-	for oldest := range snap.Since(0) {
-		due = now.Sub(oldest.GetPublishedAt().AsTime()) > problem.BackupAge
-		break
-	}
-	servesOthers := d.Config.TLS.Cert != "" && d.hasGroupsBelow() // without TLS, all sites are on this machine
+	// A new fabric needs no backup yet. One is due when the catalog has been in use for a while, or when other
+	// machines depend on this headquarters. Without TLS, all sites are on this machine.
+	isEstablished := d.oldestRecordAge(now) > problem.BackupAge
+	servesOtherMachines := d.Config.TLS.Cert != "" && d.hasGroupsBelow()
+	due := isEstablished || servesOtherMachines
 
-	return evaluateBackup(d.Config.DataDir, due || servesOthers, now).withCause(cause.BackupMissing)
+	return evaluateBackup(d.Config.DataDir, due, now).withCause(cause.BackupMissing)
+}
+
+// oldestRecordAge returns how long ago the catalog's oldest record was published, or 0 if there is no record.
+func (d *Doctor) oldestRecordAge(now time.Time) time.Duration {
+	// Since yields the oldest record first.
+	for oldest := range d.Node.Catalog().Since(0) {
+		return now.Sub(oldest.GetPublishedAt().AsTime())
+	}
+	return 0
 }
 
 // hasGroupsBelow reports whether the catalog lists any group below this site's group.

@@ -19,7 +19,9 @@ import (
 // travels down this route, and then its content.
 //
 // Each function whose name begins with "find" returns a Trouble, which is a cause with its summary and its
-// fix. It returns nil if it finds no blocker. The functions use these fields of a hop:
+// fix. It returns nil if it finds no blocker. The exact cause of a Trouble is the most specific name of its cause.
+//
+// The functions use these fields of a hop:
 //
 //   - Live is true if the hop has answered just now. Otherwise the hop is filled from its last report.
 //   - Away is the reason why the hop does not answer. It is empty if there is no such reason.
@@ -54,35 +56,48 @@ func (b *answerBuilder) findSilentGroup() *treev1.Trouble {
 func (b *answerBuilder) findRecordBlocker() *treev1.Trouble {
 	hops := b.response.GetHops()
 	for i, hop := range hops {
-		isLast := i == len(hops)-1
-		isBehind := hop.GetRevision() < hop.GetWant()
-		hasOtherEpoch := hop.GetEpoch() != "" && b.epoch != "" && hop.GetEpoch() != b.epoch
-		hasForeignCatalog := hasOtherEpoch || b.hasOtherHistory[hop.GetGroup()]
-		hasRecord := !isBehind && !hasForeignCatalog
-
-		// Skip a hop that has the record. Also skip two kinds of hops above the site: the first hop, where the
-		// record starts, and a hop whose group still answers through other members.
-		startsRoute := i == 0 && !isLast
-		onlySiteIsAway := hop.GetSiteAway() && !isLast // other members of its group answer
-		if hasRecord || startsRoute || onlySiteIsAway {
-			continue
+		isAboveSite := i < len(hops)-1
+		if isAboveSite && i == 0 {
+			continue // the record starts here
+		}
+		if isAboveSite && hop.GetSiteAway() {
+			continue // other members of this group answer
 		}
 
-		return b.whyHopLacksRecord(i, hasForeignCatalog)
+		if hop.GetRevision() < hop.GetWant() || b.hasForeignCatalog(hop) {
+			return b.whyHopLacksRecord(i)
+		}
 	}
 	return nil
 }
 
+// hasForeignCatalog reports whether a hop's catalog has another epoch or another history than this agent's. Its
+// revision then does not show that it has the record.
+func (b *answerBuilder) hasForeignCatalog(hop *adminv1.WhyHop) bool {
+	if b.hasOtherHistory[hop.GetGroup()] {
+		return true
+	}
+	epochsAreKnown := hop.GetEpoch() != "" && b.epoch != ""
+	return epochsAreKnown && hop.GetEpoch() != b.epoch
+}
+
 // whyHopLacksRecord returns the reason why the hop with the index i lacks the ref's record.
-func (b *answerBuilder) whyHopLacksRecord(i int, hasForeignCatalog bool) *treev1.Trouble {
+func (b *answerBuilder) whyHopLacksRecord(i int) *treev1.Trouble {
 	hop := b.response.GetHops()[i]
-	blockerName, unreachable := b.blamedFor(i)
 	isAway := hop.GetAway() != ""
+
+	// The answer blames the hop's group, or only its site. unreachable is the cause if that one does not answer.
+	blockerName := hop.GetGroup()
+	unreachable := b.unreachableGroup(hop)
+	if b.onlySiteLacksRecord(i) {
+		blockerName = hop.GetSite()
+		unreachable = b.unreachableSite(hop.GetSite())
+	}
 
 	switch {
 	case hop.GetDetachedSince() != nil:
 		return detachedCause(hop)
-	case hasForeignCatalog && hop.GetLive():
+	case b.hasForeignCatalog(hop) && hop.GetLive():
 		return withSummary(causes.OtherHistory(blockerName),
 			sentence.New("other-epoch", "%s has the catalog of another epoch", blockerName))
 	case isAway && hop.GetLastContact() == nil:
@@ -106,20 +121,15 @@ func (b *answerBuilder) whyHopLacksRecord(i int, hasForeignCatalog bool) *treev1
 		nil /* fix */)
 }
 
-// blamedFor returns the group or the site that the answer names if the hop with the index i lacks the record. It also
-// returns the cause to use if that group or site does not answer.
-func (b *answerBuilder) blamedFor(i int) (name string, unreachable *treev1.Trouble) {
+// onlySiteLacksRecord reports whether the hop with the index i is the site in question, and follows a leader that
+// has the record. The leader has it if the previous hop, which was no blocker, describes the same group.
+func (b *answerBuilder) onlySiteLacksRecord(i int) bool {
 	hops := b.response.GetHops()
 	hop := hops[i]
-	groupUnreachable := b.unreachableGroup(hop)
-
 	isAskedSite := i == len(hops)-1 && hop.GetSite() == b.response.GetSite()
-	isFollowerInSameGroup := i > 0 && hops[i-1].GetGroup() == hop.GetGroup() && hop.GetRoot() != hop.GetSite()
-	if isAskedSite && isFollowerInSameGroup {
-		// The group's leader has the record, and only the site in question lacks it.
-		return hop.GetSite(), b.unreachableSite(hop.GetSite())
-	}
-	return hop.GetGroup(), groupUnreachable
+	isFollower := hop.GetRoot() != hop.GetSite()
+	groupHasRecord := i > 0 && hops[i-1].GetGroup() == hop.GetGroup()
+	return isAskedSite && isFollower && groupHasRecord
 }
 
 // findContentBlocker finds the highest group on the route that keeps the content from the site. The groups
@@ -137,14 +147,14 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 		case hop.GetDetachedSince() != nil:
 			return detachedCause(hop)
 		case hop.GetSiteAway() && states.Of(hop).HasContent():
+			// The content has got as far as this site, which does not answer.
 			return b.onlySource(hop.GetSite())
 		case hop.GetSiteAway() && !isLast:
 			// Other members of this group answer, so it is not the blocker.
 		case hop.GetAway() != "":
 			return withSummary(b.unreachableGroup(hop), unreachableSince(hop))
-		case !isLast && states.Of(hop) == states.Failed && causes.IsSourceProblem(hop.GetTrouble()):
-			// This group can't get the content from its sources, so it is the blocker. But a site with many
-			// pending refs reports some of them without texts. Such a report explains nothing, so return nil.
+		case !isLast && failsToGetContent(hop):
+			// A site with many pending refs reports some of them without texts. Such a report explains nothing.
 			if hop.GetTrouble().GetSummary() == "" {
 				return nil
 			}
@@ -152,6 +162,11 @@ func (b *answerBuilder) findContentBlocker() *treev1.Trouble {
 		}
 	}
 	return nil
+}
+
+// failsToGetContent reports whether a hop's delivery has failed because its sources do not provide the content.
+func failsToGetContent(hop *adminv1.WhyHop) bool {
+	return states.Of(hop) == states.Failed && causes.IsSourceProblem(hop.GetTrouble())
 }
 
 // withSummary returns a cause with the exact cause and the fix of t, and with another summary.

@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/domain/pull"
@@ -18,7 +17,7 @@ func (d *Doctor) checkClients() []Check {
 	const name = "registry clients"
 	clients := serving.DescribeClients(d.Config)
 	if clients == "" {
-		return nil
+		return nil // the registry is not the embedded one, or has no URL
 	}
 
 	rules := pull.For(d.Node.Catalog(), d.Config.Group)
@@ -30,28 +29,36 @@ func (d *Doctor) checkClients() []Check {
 			"if headquarters was restored or set up again, apply a Group document that sets pull for this group")}
 	}
 
-	var accounts []string
-	for _, a := range rules.Accounts {
-		accounts = append(accounts, a.Name)
+	detail := describePullRules(rules, clients)
+	requiresLogin := rules.Private || len(rules.Login) > 0
+	hasLogins := len(rules.Accounts) > 0 || d.Config.Registry.Auth.Htpasswd != ""
+	if requiresLogin && !hasLogins {
+		return []Check{Warn(name, detail+", and no pull account is valid here",
+			"at headquarters, run fanoutctl pull-account create")}
 	}
-	restricted := slices.Clone(rules.Login)
+	return []Check{pass(name, detail)}
+}
+
+// describePullRules describes which repositories need a login, and which pull accounts exist. clients is the
+// sentence about who can pull the other repositories.
+func describePullRules(rules pull.Rules, clients string) string {
+	var restricted []string
 	if rules.Private {
-		restricted = slices.Insert(restricted, 0, "private projects")
+		restricted = append(restricted, "private projects")
 	}
+	restricted = append(restricted, rules.Login...) // patterns of repositories
 
 	parts := []string{clients}
 	if len(restricted) > 0 {
 		parts = []string{"a login is required for " + phrase.List(restricted, maxNamedAccounts), "for the rest, " + clients}
 	}
+
+	var accounts []string
+	for _, a := range rules.Accounts {
+		accounts = append(accounts, a.Name)
+	}
 	if len(accounts) > 0 {
 		parts = append(parts, "pull accounts: "+phrase.List(accounts, maxNamedAccounts))
 	}
-	detail := strings.Join(parts, "; ")
-
-	hasNoLogins := len(accounts) == 0 && d.Config.Registry.Auth.Htpasswd == ""
-	if len(restricted) > 0 && hasNoLogins {
-		return []Check{Warn(name, detail+", and no pull account is valid here",
-			"at headquarters, run fanoutctl pull-account create")}
-	}
-	return []Check{pass(name, detail)}
+	return strings.Join(parts, "; ")
 }

@@ -8,13 +8,18 @@
 // problems: see problems.go. Doctor adds the results of its own probes, and details that are available only on
 // this machine, such as the names of files.
 //
+// # Comparing the members of a group
+//
 // A group must survive the loss of any machine. The agents replicate the catalog and the certificate
 // authority. Everything else on a machine belongs to the people who run it: the join command copies it once,
-// and no agent overwrites it. So each member reports its settings and its essentials, and the member that the
-// user asked compares the answers: see Compare. Settings must be equal at all members. An essential is
-// something that a member needs in order to take over from another member, such as the signing key. It has a
-// version, and a member with a lower version gets a warning. Members that do not report an item are left out
-// of its comparison. None of this is stored.
+// and no agent overwrites it. So the members can drift apart. Each member reports two kinds of items, and
+// Compare finds the differences:
+//
+//   - Settings must be equal at all members.
+//   - An essential is something that a member needs in order to take over from another member, such as the
+//     signing key. It has a version, and a member with a lower version gets a warning.
+//
+// Members that do not report an item are left out of its comparison. The items are not stored.
 package diagnose
 
 import (
@@ -178,12 +183,12 @@ func (c Check) Message() *adminv1.Check {
 	return &adminv1.Check{Name: c.Name, State: c.State, Detail: c.Detail, Mend: c.Fix, Error: c.err}
 }
 
-// inParallel calls check concurrently for each index from 0 to n-1, and returns the results in that order.
-func inParallel(n int, check func(i int) Check) []Check {
-	out := make([]Check, n)
+// inParallel calls f concurrently for each index from 0 to n-1, and returns the results in that order.
+func inParallel[T any](n int, f func(i int) T) []T {
+	out := make([]T, n)
 	var wg sync.WaitGroup
 	for i := range n {
-		wg.Go(func() { out[i] = check(i) })
+		wg.Go(func() { out[i] = f(i) })
 	}
 	wg.Wait()
 	return out
@@ -211,23 +216,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
 
-	// Check the registry, unless this site is a witness and has none. The checks push a test image, which a
-	// suspended headquarters must not do: it has lost its data, is being restored, or was replaced.
-	if d.Registry != nil && d.Node.Suspended() {
-		checks = append(checks, Unknown("registry", "it is not tested while this headquarters must change nothing there"))
-	} else if d.Registry != nil {
-		checks = append(checks, d.CheckRights(ctx)...)
-		checks = append(checks, d.checkSharing()...)
-		checks = append(checks, d.CheckMissing(ctx)...)
-		checks = append(checks, d.checkTagRules(ctx)...)
-		checks = append(checks, d.checkPulls()...)
-		checks = append(checks, d.checkRescans(ctx)...)
-		checks = append(checks, d.CheckNotifications(ctx)...)
-		checks = append(checks, d.CheckSweep())
-		if d.Config.Headquarters() {
-			checks = append(checks, d.CheckExisting(), d.CheckPushes())
-		}
-	}
+	// Check the registry, the duties of headquarters, and the sites below.
+	checks = append(checks, d.examineRegistry(ctx)...)
 
 	if d.Config.Headquarters() {
 		checks = append(checks, d.checkBackup(d.Env.Now()), d.checkRolloutAddresses())
@@ -240,6 +230,31 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = d.withFaults(checks)
 	checks = withConditions(checks, d.Conditions())
 	return withProblems(checks, d.Overview.ProblemsForDoctor(), d.Config.Group)
+}
+
+// examineRegistry runs the checks of this site's registry.
+func (d *Doctor) examineRegistry(ctx context.Context) (checks []Check) {
+	if d.Registry == nil {
+		return nil // a witness has no registry
+	}
+	// The checks push a test image, which a suspended headquarters must not do: it has lost its data, is being
+	// restored, or was replaced.
+	if d.Node.Suspended() {
+		return []Check{Unknown("registry", "it is not tested while this headquarters must change nothing there")}
+	}
+
+	checks = append(checks, d.CheckRights(ctx)...)
+	checks = append(checks, d.checkSharing()...)
+	checks = append(checks, d.CheckMissing(ctx)...)
+	checks = append(checks, d.checkTagRules(ctx)...)
+	checks = append(checks, d.checkPulls()...)
+	checks = append(checks, d.checkRescans(ctx)...)
+	checks = append(checks, d.CheckNotifications(ctx)...)
+	checks = append(checks, d.CheckSweep())
+	if d.Config.Headquarters() {
+		checks = append(checks, d.CheckExisting(), d.CheckPushes())
+	}
+	return checks
 }
 
 // genericCauses lists the causes for which registryFailed prefers the fix of its caller to the standard fix.
