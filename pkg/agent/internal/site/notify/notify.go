@@ -43,10 +43,12 @@ func New(
 	}
 
 	for _, n := range notifiers {
+		var translationErr error
 		if n.target.Language == "zh" {
-			n.translations, err = loadChineseTable()
+			n.translations, translationErr = loadChineseTable()
 		}
-		if err := errors.Join(err, n.loadQueue(values)); err != nil {
+		queueErr := n.loadQueue(values)
+		if err := errors.Join(translationErr, queueErr); err != nil {
 			return nil, err
 		}
 	}
@@ -100,6 +102,8 @@ func (n *notifier) covers(group string) bool {
 	return n.target.Group == "" || grouppath.Within(group, n.target.Group)
 }
 
+// coversAny reports whether one of groups is in the target's region. A target without a group covers even an
+// empty list.
 func (n *notifier) coversAny(groups []string) bool {
 	return n.target.Group == "" || slices.ContainsFunc(groups, n.covers)
 }

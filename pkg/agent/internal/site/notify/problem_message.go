@@ -17,10 +17,12 @@ import (
 func (n *notifier) messageOf(problems []Problem, names Names) string {
 	var subjects, affected []string
 	for _, p := range problems {
-		subjects = append(subjects, Message{p.subjectName(names)}.render(n.translations))
+		subject := Message{p.subjectName(names)}
+		subjects = append(subjects, subject.render(n.translations))
 		affected = append(affected, p.Affected...)
 	}
 	slices.Sort(affected)
+	affected = slices.Compact(affected)
 
 	first := problems[0]
 	title := sentence.State(first.Severity)
@@ -31,7 +33,7 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 	message := Message{sentence.New("chat-problem", "fanout: %s: %s: %s", title, first.Cause, subjectList)}
 
 	if len(affected) > 0 && !first.hasEnded() {
-		message = append(message, sentence.New("chat-affected", "Affected groups: %s", names.List(slices.Compact(affected))))
+		message = append(message, sentence.New("chat-affected", "Affected groups: %s", names.List(affected)))
 	}
 	if len(problems) > 1 {
 		message = append(message, sentence.New("chat-example", "For example, %s:", subjects[0]))
@@ -45,10 +47,12 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 
 // details returns the lines that describe what is wrong, why it matters, and what to do.
 func (n *notifier) details(p Problem) Message {
+	// p has its texts only in English. p.Listed has the same texts as sentences that can be translated.
 	summary := sentence.Of(p.Summary, p.Listed.Summary)
 	// If the summary has no translation, use the translated description of its cause.
 	if n.translations != nil && !sentence.IsTranslatable(summary) {
-		summary = cmp.Or(sentence.Value(n.translations.Cause(p.Cause, p.Listed.Args)), summary)
+		translatedCause := sentence.Value(n.translations.Cause(p.Cause, p.Listed.Args))
+		summary = cmp.Or(translatedCause, summary)
 	}
 
 	m := Message{summary, problem.KindOf(p.Cause).Consequence}

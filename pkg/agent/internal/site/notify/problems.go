@@ -79,7 +79,7 @@ func (t *Targets) AddProblems(problems []Problem, names Names) {
 		if n.isChat() {
 			for _, similar := range groupByCause(selected) {
 				notices = append(notices, notice{
-					event:     similar[0].event(),
+					event:     similar[0].event(), // not sent; its ID identifies the notice in the queue
 					message:   n.messageOf(similar, names),
 					isProblem: true,
 				})

@@ -1,7 +1,6 @@
 package notify
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -43,7 +42,7 @@ func (n *notifier) dropStepsForNextLeader() {
 // storeQueue stores the queued notices that the next leader would not send again. n.mu must be held.
 func (n *notifier) storeQueue() {
 	if n.writeStored == nil {
-		return
+		return // loadQueue has not run
 	}
 
 	list := []storedNotice{}
@@ -75,9 +74,12 @@ func (n *notifier) loadQueue(values Values) error {
 	}
 
 	for _, stored := range list {
-		event := cmp.Or(stored.Event, &Event{ID: stored.ID})
+		event := Event{ID: stored.ID} // a chat needs only the ID
+		if stored.Event != nil {
+			event = *stored.Event
+		}
 		n.queue = append(n.queue, notice{
-			event:     *event,
+			event:     event,
 			message:   stored.Message,
 			queuedAt:  stored.Since,
 			isProblem: stored.Problem,

@@ -18,22 +18,26 @@ func (w *Watcher) WatchExternalURL(ctx context.Context) {
 		return // if there is an error, the checks of the registry report it
 	}
 
-	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
-		if w.Checks.State().Err != nil {
-			pause = outagePoll
-			continue
-		}
-
-		address, err := externalURL(ctx, client)
-		if err != nil {
-			// The last address stays stored. "fanoutctl mirror" warns if there is none.
-			w.Logger.Debug("Harbor does not report its external URL", "error", err)
-			pause = retryAfter
-			continue
-		}
-		w.Node.SetExternalURL(address)
-		pause = checkInterval
+	var pause time.Duration
+	for wait.Sleep(ctx, pause) {
+		pause = w.updateExternalURL(ctx, client)
 	}
+}
+
+// updateExternalURL asks Harbor for its address, and stores it. It returns the pause before the next attempt.
+func (w *Watcher) updateExternalURL(ctx context.Context, client *harbor.Client) (pause time.Duration) {
+	if isFailing := w.Checks.State().Err != nil; isFailing {
+		return outagePoll
+	}
+
+	address, err := externalURL(ctx, client)
+	if err != nil {
+		// The last address stays stored. "fanoutctl mirror" warns if there is none.
+		w.Logger.Debug("Harbor does not report its external URL", "error", err)
+		return retryAfter
+	}
+	w.Node.SetExternalURL(address)
+	return checkInterval
 }
 
 // externalURL returns Harbor's external_url as SCHEME://HOST[:PORT]. Any account that can log in may read it.

@@ -117,16 +117,13 @@ func (g *Guard) Run(ctx context.Context) {
 	tick := time.NewTicker(guardTick)
 	defer tick.Stop()
 
-	var checkedTable *catalogv1.Access
-	var fullCheckDue, robotsDue time.Time
-	seenSetup := g.lastSetup()
-	failed := false
+	schedule := &guardSchedule{seenSetup: g.lastSetup()}
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-			if g.Node.Catalog().Access() == checkedTable {
+			if g.Node.Catalog().Access() == schedule.checkedTable {
 				continue
 			}
 		case <-tick.C:
@@ -137,37 +134,59 @@ func (g *Guard) Run(ctx context.Context) {
 		if g.Checks.State().Err != nil {
 			continue
 		}
+		g.runDueCheck(ctx, client, schedule)
+	}
+}
 
-		// A full check covers the robots and the projects. Between two full checks, only the robots are
-		// compared.
-		current := g.Node.Catalog().Access()
-		lastSetup := g.lastSetup()
-		isNewSetup := !lastSetup.Equal(seenSetup)
-		isUnchanged := current == checkedTable && !isNewSetup
-		if isUnchanged && time.Now().Before(fullCheckDue) {
-			if time.Now().After(robotsDue) {
-				// After an error, the state reports that the robots were not compared.
-				_, _ = g.CheckRobots(ctx, client)
-				robotsDue = time.Now().Add(robotInterval)
-			}
-			continue
-		}
+// guardSchedule is what Run remembers to decide which check is due. A full check covers the robots and the
+// projects. Between two full checks, only the robots are compared.
+type guardSchedule struct {
+	// checkedTable is the access table of the last full check. Each change replaces the table, so it is enough
+	// to compare pointers.
+	checkedTable *catalogv1.Access
+	// seenSetup is the time of the last run of "harbor setup" that the guard knows of.
+	seenSetup time.Time
+	// lastCheckFailed is true if the last full check has failed.
+	lastCheckFailed bool
 
-		checkedTable = current
-		seenSetup = lastSetup
-		_, err = g.CheckRobots(ctx, client)
-		err = errors.Join(err, g.checkProjects(ctx, client, isNewSetup))
-		if err != nil && !failed && ctx.Err() == nil {
+	fullCheckDue, robotsDue time.Time
+}
+
+// runDueCheck runs a full check or a comparison of the robots, if one of them is due.
+func (g *Guard) runDueCheck(ctx context.Context, client *harbor.Client, s *guardSchedule) {
+	table := g.Node.Catalog().Access()
+	lastSetup := g.lastSetup()
+	isNewSetup := !lastSetup.Equal(s.seenSetup)
+
+	switch {
+	case table != s.checkedTable, isNewSetup, !time.Now().Before(s.fullCheckDue):
+		s.checkedTable = table
+		s.seenSetup = lastSetup
+		g.runFullCheck(ctx, client, s, isNewSetup)
+	case time.Now().After(s.robotsDue):
+		// After an error, the state reports that the robots were not compared.
+		_, _ = g.CheckRobots(ctx, client)
+		s.robotsDue = time.Now().Add(robotInterval)
+	}
+}
+
+// runFullCheck checks the robots and the projects, and schedules the next checks. It logs only the first failure
+// in a row.
+func (g *Guard) runFullCheck(ctx context.Context, client *harbor.Client, s *guardSchedule, isNewSetup bool) {
+	_, robotsErr := g.CheckRobots(ctx, client)
+	projectsErr := g.checkProjects(ctx, client, isNewSetup)
+	err := errors.Join(robotsErr, projectsErr)
+
+	pause := checkInterval
+	if err != nil {
+		pause = guardRetry
+		if !s.lastCheckFailed && ctx.Err() == nil {
 			g.Logger.Warn("Harbor may let more clients pull than the settings allow", "error", err)
 		}
-
-		failed = err != nil
-		fullCheckDue = time.Now().Add(checkInterval)
-		robotsDue = time.Now().Add(robotInterval)
-		if failed {
-			fullCheckDue = time.Now().Add(guardRetry)
-		}
 	}
+	s.lastCheckFailed = err != nil
+	s.fullCheckDue = time.Now().Add(pause)
+	s.robotsDue = time.Now().Add(robotInterval)
 }
 
 // lastSetup returns the modification time of the agent's password file, which each run of "harbor setup"
@@ -200,10 +219,13 @@ func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, isNewS
 func (g *Guard) MayBePrivate(ctx context.Context, project string) bool {
 	client, err := g.Harbor()
 	if client == nil {
-		return err != nil
+		isHarbor := err != nil // without an error, there is no client because the registry is of another type
+		return isHarbor
 	}
-	// The rename rules apply only to whole repositories, so append the placeholder "image" to the project. The
-	// error can be ignored: public is then nil, so the project counts as possibly private.
-	public, _ := client.PublicProject(ctx, naming.ProjectOf(g.Names.Rules.Name(project+"/image")))
+
+	// The rename rules apply only to whole repositories, so append the placeholder "image" to the project.
+	localProject := naming.ProjectOf(g.Names.Rules.Name(project + "/image"))
+	// After an error, public is nil, so the project counts as possibly private.
+	public, _ := client.PublicProject(ctx, localProject)
 	return public == nil
 }

@@ -100,7 +100,8 @@ func (g *Guard) makeAllPrivate(ctx context.Context, client *harbor.Client) error
 	if err != nil || len(projects) == 0 {
 		return err
 	}
-	if may, err := g.checkAndRecordRight(ctx, client, projects[0].Project); !may {
+	// As in MayMakePrivate, the first project serves as a sample.
+	if hasRight, err := g.checkAndRecordRight(ctx, client, projects[0].Project); !hasRight {
 		return err
 	}
 
@@ -138,8 +139,7 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	}
 
 	project := naming.ProjectOf(g.Names.Rules.Name(repo))
-	last := g.lastNotPublic.Load()
-	if last != nil && last.project == project && time.Since(last.at) < notPublicTTL {
+	if g.wasRecentlyNotPublic(project) {
 		return nil
 	}
 
@@ -164,6 +164,12 @@ func (g *Guard) BeforeDelivery(ctx context.Context, repo string) error {
 	return g.makePrivate(ctx, client, project, repo)
 }
 
+// wasRecentlyNotPublic reports whether a delivery has found a project private or missing within notPublicTTL.
+func (g *Guard) wasRecentlyNotPublic(project string) bool {
+	last := g.lastNotPublic.Load()
+	return last != nil && last.project == project && time.Since(last.at) < notPublicTTL
+}
+
 // deliveryError returns the error that fails a delivery after a request about its project has failed with err. It
 // returns nil if the agent is known to lack the right, since it could not change the project anyway.
 func (g *Guard) deliveryError(project string, err error) error {
@@ -182,36 +188,20 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	defer g.makePrivateLock.Unlock()
 
 	snap := g.Node.Catalog()
-	if cached := g.keptPublic[project]; cached.table == snap.Access() && time.Since(cached.at) < keptPublicTTL {
-		return nil
+	if kept := g.keptPublic[project]; kept.table == snap.Access() && time.Since(kept.at) < keptPublicTTL {
+		return nil // the project was recently found to have to stay public
 	}
 
-	// Read the project again, since another delivery may have made it private. A project with an upstream
-	// registry is a proxy cache, and is never changed.
+	// Read the project again, since another delivery may have made it private.
 	public, err := client.PublicProject(ctx, project)
-	if public == nil || public.Upstream != 0 {
+	if public == nil {
 		return err
 	}
-
-	repos, onlyFanout, err := g.repositories(ctx, snap, project)
-	if err != nil {
-		return fmt.Errorf("listing the repositories of the project %s, to make it private: %w", project, err)
-	}
-	if arriving != "" {
-		repos = append(repos, arriving)
+	if isProxyCache := public.Upstream != 0; isProxyCache {
+		return nil // fanout never changes a proxy cache
 	}
 
-	rules := pull.For(snap, g.Config.Group)
-	needsNoLogin := func(repo string) bool { return !rules.NeedsLogin(repo) }
-	if !onlyFanout || slices.ContainsFunc(repos, needsNoLogin) {
-		if g.keptPublic == nil {
-			g.keptPublic = map[string]keptPublicResult{}
-		}
-		g.keptPublic[project] = keptPublicResult{at: time.Now(), table: snap.Access()}
-		return nil
-	}
-
-	if confirmed, err := g.confirmAllNeedLogin(ctx, rules, repos); !confirmed {
+	if needsLogin, err := g.projectNeedsLogin(ctx, snap, project, arriving); !needsLogin {
 		return err
 	}
 
@@ -224,18 +214,35 @@ func (g *Guard) makePrivate(ctx context.Context, client *harbor.Client, project,
 	return nil
 }
 
+// projectNeedsLogin reports whether all repositories of a project, including arriving, come from fanout and are
+// known to need a login. If this site's own rules show that one does not, it notes that in keptPublic. The caller
+// must hold makePrivateLock.
+func (g *Guard) projectNeedsLogin(ctx context.Context, snap *catalog.Snapshot, project, arriving string) (bool, error) {
+	repos, onlyFanout, err := g.repositories(ctx, snap, project)
+	if err != nil {
+		return false, fmt.Errorf("listing the repositories of the project %s, to make it private: %w", project, err)
+	}
+	if arriving != "" {
+		repos = append(repos, arriving)
+	}
+
+	rules := pull.For(snap, g.Config.Group)
+	needsNoLogin := func(repo string) bool { return !rules.NeedsLogin(repo) }
+	if !onlyFanout || slices.ContainsFunc(repos, needsNoLogin) {
+		if g.keptPublic == nil {
+			g.keptPublic = map[string]keptPublicResult{}
+		}
+		g.keptPublic[project] = keptPublicResult{at: time.Now(), table: snap.Access()}
+		return false, nil
+	}
+	return g.confirmAllNeedLogin(ctx, rules, repos)
+}
+
 // repositories returns the repositories in a project of Harbor, by their names at headquarters. If one of them
 // is not in the catalog, it returns no repositories, and onlyFanout is false.
 func (g *Guard) repositories(
 	ctx context.Context, snap *catalog.Snapshot, project string,
 ) (repos []string, onlyFanout bool, _ error) {
-	inCatalog := func(repo string) bool { // true if the repository has at least one record
-		for range snap.Repository(repo) {
-			return true
-		}
-		return false
-	}
-
 	for name, err := range g.Registry.Repositories(ctx) {
 		if err != nil {
 			return nil, false, err
@@ -244,12 +251,20 @@ func (g *Guard) repositories(
 			continue
 		}
 		repo, known := g.Names.CatalogName(name)
-		if !known || !inCatalog(repo) {
+		if !known || !hasRecords(snap, repo) {
 			return nil, false, nil
 		}
 		repos = append(repos, repo)
 	}
 	return repos, true, nil
+}
+
+// hasRecords reports whether the catalog has at least one record of a repository.
+func hasRecords(snap *catalog.Snapshot, repo string) bool {
+	for range snap.Repository(repo) {
+		return true
+	}
+	return false
 }
 
 // confirmAllNeedLogin reports whether every repository in repos is known to need a login. It returns false if

@@ -60,8 +60,17 @@ func WantedTable(
 		if !hasReportedProjects(headquarters, sites) {
 			return table, nil
 		}
+		// A new Harbor gets its projects only when the images return. Until then, they count as absent.
+		table.AbsentProjects = table.PublicProjects
 	}
+	return withReportedProjects(table, headquarters, sites)
+}
 
+// withReportedProjects returns table with the public projects that the members of headquarters report. An absent
+// project, which was public before a restore, stays public until a Harbor lists it.
+func withReportedProjects(
+	table pull.Table, headquarters string, sites []*treev1.SiteHealth,
+) (_ pull.Table, leftOut []string) {
 	var public, private []string
 	for _, h := range sites {
 		if h.GetGroup() == headquarters {
@@ -70,23 +79,20 @@ func WantedTable(
 		}
 	}
 
-	// After a restore, a new Harbor gets its projects only when the images return. So a project from the
-	// restored list stays public, as an "absent" project, until Harbor lists it.
-	if table.ProjectsRestored {
-		table.AbsentProjects = table.PublicProjects
-	}
-	table.AbsentProjects = slices.DeleteFunc(slices.Clone(table.AbsentProjects), func(project string) bool {
+	isReported := func(project string) bool {
 		return slices.Contains(public, project) || slices.Contains(private, project)
-	})
+	}
+	table.AbsentProjects = slices.DeleteFunc(slices.Clone(table.AbsentProjects), isReported)
 	public = append(public, table.AbsentProjects...)
 
 	// Members may have different Harbors, and one member may have asked later than another. A project that any
 	// member reports as private counts as private.
 	slices.Sort(private)
-	return table.WithProjects(slices.DeleteFunc(public, func(project string) bool {
+	public = slices.DeleteFunc(public, func(project string) bool {
 		_, isPrivate := slices.BinarySearch(private, project)
 		return isPrivate
-	}))
+	})
+	return table.WithProjects(public)
 }
 
 // AwaitsHarbor reports whether headquarters has a Harbor whose projects no member has reported yet. That
@@ -126,9 +132,9 @@ func (w *Watcher) MaintainAccessTable(ctx context.Context) {
 			nextReport = reports
 		}
 
-		usesTable := needsProjects || len(snap.Access().GetPull()) > 0
+		hasStoredRules := len(snap.Access().GetPull()) > 0
 		isLeader := w.Node.IsRoot()
-		if isLeader && usesTable {
+		if isLeader && (needsProjects || hasStoredRules) {
 			w.storeTable(ctx, snap)
 		}
 
@@ -177,27 +183,18 @@ func (w *Watcher) storeTable(ctx context.Context, snap *catalog.Snapshot) {
 }
 
 // BeforePublish waits, for at most storeTimeout, until the access table agrees with Harbor on whether the
-// project of a repository is public. The cases are:
-//
-//   - The settings do not depend on which projects are public. Harbor is not asked.
-//   - The project is known, and the table treats it as private. Harbor is not asked.
-//   - Harbor reports the project as public. A timeout is not an error.
-//   - Harbor reports it as not public. A timeout is an error, since the groups would treat it as public.
-//
-// BeforePublish also returns an error if the request to Harbor fails.
+// project of a repository is public. It returns an error if Harbor can't be asked, or if the table still lists a
+// private project as public. The opposite mistake is harmless, since it only requires a needless login.
 func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if !pull.NeedsProjects(w.Node.Catalog().GroupConfigs()) {
-		return nil
+		return nil // the settings do not depend on which projects are public
 	}
 
 	project := naming.ProjectOf(repo)
-	isListed := func() bool {
-		return slices.Contains(pull.TableOf(w.Node.Catalog().Access()).PublicProjects, project)
-	}
-	wasListed := isListed()
+	wasPublicInTable := w.isPublicInTable(project)
 	last := w.Last()
-	isNewProject := !slices.Contains(last.GetPublic(), project) && !slices.Contains(last.GetPrivate(), project)
-	if !wasListed && !isNewProject {
+	isKnown := slices.Contains(last.GetPublic(), project) || slices.Contains(last.GetPrivate(), project)
+	if isKnown && !wasPublicInTable {
 		// The groups treat the project as private. If it has become public, they can learn that later.
 		return nil
 	}
@@ -210,17 +207,23 @@ func (w *Watcher) BeforePublish(ctx context.Context, repo string) error {
 	if err != nil {
 		return fmt.Errorf("asking Harbor whether the project %s is public: %w", project, err)
 	}
+	isPublicInHarbor := found != nil
 
-	isPublic := found != nil
-	if isNewProject || isPublic != wasListed {
+	// Have Run report Harbor's projects again, so that the leader updates the table.
+	if !isKnown || isPublicInHarbor != wasPublicInTable {
 		w.Recheck.Set()
 	}
-	stored := w.awaitCatalog(ctx, func() bool { return isListed() == isPublic })
-	if !stored && !isPublic {
-		return fmt.Errorf("the project %s has become private, and the leader of %s has not stored that yet",
-			project, w.Config.Group)
+	agrees := w.awaitCatalog(ctx, func() bool { return w.isPublicInTable(project) == isPublicInHarbor })
+	if agrees || isPublicInHarbor {
+		return nil
 	}
-	return nil
+	return fmt.Errorf("the project %s has become private, and the leader of %s has not stored that yet",
+		project, w.Config.Group)
+}
+
+// isPublicInTable reports whether the current access table lists a project as public.
+func (w *Watcher) isPublicInTable(project string) bool {
+	return slices.Contains(pull.TableOf(w.Node.Catalog().Access()).PublicProjects, project)
 }
 
 // awaitCatalog waits until done returns true, for at most storeTimeout. It calls done at once, and after each change

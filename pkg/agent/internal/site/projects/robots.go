@@ -45,6 +45,13 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	isOwnRobot := func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username }
 	differences := slices.DeleteFunc(site.Compare(actual), isOwnRobot)
 
+	g.reportRobots(site, differences)
+	return differences, nil
+}
+
+// reportRobots puts the result of a comparison into the state that the site reports. The checksums identify the
+// pull accounts with which the robots were compared.
+func (g *Guard) reportRobots(site pullrobot.Site, differences []problem.Robot) {
 	// A robot is stale if it may pull more than the pull accounts allow.
 	mayBeStale := func(r problem.Robot) bool {
 		return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account)
@@ -63,11 +70,11 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 			})
 		}
 	})
-	return differences, nil
 }
 
-// readHarbor reads Harbor's projects, and each list of robots that may contain a robot with one of the given
-// names.
+// readHarbor reads Harbor's projects, and the robots that may have one of the given names. Harbor has a list of
+// robots for each project, and one for the whole system. A list is read only if it may contain one of the names.
+// If the agent may not read it, those names are recorded as hidden.
 func (g *Guard) readHarbor(
 	ctx context.Context, client *harbor.Client, names []string,
 ) (actual pullrobot.Harbor, err error) {
@@ -80,33 +87,45 @@ func (g *Guard) readHarbor(
 		return actual, err
 	}
 
-	// readRobots reads one list of robots into actual, unless mayContain rules out all names. If the agent may
-	// not read the list, the names that it could contain are recorded as hidden.
-	readRobots := func(mayContain func(name string) bool, list func() ([]harbor.Robot, error)) error {
-		candidates := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !mayContain(name) })
-		if len(candidates) == 0 {
-			return nil
-		}
-		robots, err := list()
-		if harbor.IsForbidden(err) {
-			actual.Hidden = append(actual.Hidden, candidates...)
-			return nil
-		}
-		actual.Robots = append(actual.Robots, robots...)
-		return err
-	}
-
 	for _, p := range actual.Projects {
-		mayBeInProject := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
-		listRobots := func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }
-		if err := readRobots(mayBeInProject, listRobots); err != nil {
+		candidates := namesInProject(names, p.Name)
+		if len(candidates) == 0 {
+			continue
+		}
+		robots, listErr := client.ProjectRobots(ctx, p.Project)
+		if err := addRobotList(&actual, candidates, robots, listErr); err != nil {
 			return actual, err
 		}
 	}
 
-	isSystemRobot := func(name string) bool { return !pullrobot.IsProjectRobot(name) }
-	err = readRobots(isSystemRobot, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
+	systemNames := slices.DeleteFunc(slices.Clone(names), pullrobot.IsProjectRobot)
+	if len(systemNames) == 0 {
+		return actual, nil
+	}
+	robots, listErr := client.Robots(ctx)
+	err = addRobotList(&actual, systemNames, robots, listErr)
 	return actual, err
+}
+
+// namesInProject returns the names that a robot of the project may have.
+func namesInProject(names []string, project string) (selected []string) {
+	for _, name := range names {
+		if pullrobot.MayBelongTo(name, project) {
+			selected = append(selected, name)
+		}
+	}
+	return selected
+}
+
+// addRobotList adds the result of listing robots to actual. If Harbor has denied access, it records the
+// candidates, the names that the list may contain, as hidden. It returns any other error.
+func addRobotList(actual *pullrobot.Harbor, candidates []string, robots []harbor.Robot, listErr error) error {
+	if harbor.IsForbidden(listErr) {
+		actual.Hidden = append(actual.Hidden, candidates...)
+		return nil
+	}
+	actual.Robots = append(actual.Robots, robots...)
+	return listErr
 }
 
 // robotPrefix returns Harbor's prefix for the names of robots. Only an administrator may read that setting, so

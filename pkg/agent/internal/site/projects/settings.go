@@ -77,31 +77,46 @@ func (w *Watcher) readSettings(
 	robots, err := client.Robots(ctx)
 	reader.record(problem.SettingRobot, wholeHarbor, w.robotChecksums(robots), err)
 
-	// Few accounts may list the robots of projects, and the right is the same for all projects. So after Harbor has
-	// denied it once, the other projects are not asked.
-	var robotsErr error
-	for range min(len(projects), projectsPerRound) {
-		p := projects[reader.next%len(projects)]
-		reader.next++
-		retention, immutable, err := client.TagRules(ctx, p)
-		reader.record(problem.SettingRetention, p.Name, ruleChecksums(retention), err)
-		reader.record(problem.SettingImmutability, p.Name, ruleChecksums(immutable), err)
-		if !harbor.IsForbidden(robotsErr) {
-			robots, robotsErr = client.ProjectRobots(ctx, p.Project)
-		}
-		reader.record(problem.SettingRobot, p.Name, w.robotChecksums(robots), robotsErr)
-	}
-
-	// Forget the lists of deleted projects.
-	exists := map[string]bool{wholeHarbor: true}
-	for _, p := range projects {
-		exists[p.Name] = true
-	}
-	maps.DeleteFunc(reader.lists, func(key settingsKey, _ *treev1.HarborSettings) bool { return !exists[key.project] })
+	w.readNextProjects(ctx, client, projects)
+	reader.forgetDeleted(projects)
 
 	return slices.SortedFunc(maps.Values(reader.lists), func(x, y *treev1.HarborSettings) int {
 		return cmp.Or(cmp.Compare(x.GetProject(), y.GetProject()), cmp.Compare(x.GetKind(), y.GetKind()))
 	})
+}
+
+// readNextProjects reads the tag rules and the robots of the projects whose turn it is.
+func (w *Watcher) readNextProjects(ctx context.Context, client *harbor.Client, projects []harbor.ProjectDetails) {
+	reader := &w.settings
+	// Few accounts may list the robots of projects, and the right is the same for all projects. So after Harbor
+	// has denied it once, the other projects are not asked.
+	robotsDenied := false
+
+	for range min(len(projects), projectsPerRound) {
+		p := projects[reader.next%len(projects)]
+		reader.next++
+
+		retention, immutable, err := client.TagRules(ctx, p)
+		reader.record(problem.SettingRetention, p.Name, ruleChecksums(retention), err)
+		reader.record(problem.SettingImmutability, p.Name, ruleChecksums(immutable), err)
+
+		if robotsDenied {
+			delete(reader.lists, settingsKey{kind: problem.SettingRobot, project: p.Name})
+			continue
+		}
+		robots, err := client.ProjectRobots(ctx, p.Project)
+		reader.record(problem.SettingRobot, p.Name, w.robotChecksums(robots), err)
+		robotsDenied = harbor.IsForbidden(err)
+	}
+}
+
+// forgetDeleted removes the lists of the projects that are not among existing.
+func (r *settingsReader) forgetDeleted(existing []harbor.ProjectDetails) {
+	exists := map[string]bool{wholeHarbor: true}
+	for _, p := range existing {
+		exists[p.Name] = true
+	}
+	maps.DeleteFunc(r.lists, func(key settingsKey, _ *treev1.HarborSettings) bool { return !exists[key.project] })
 }
 
 // robotChecksums returns a checksum of each robot's permissions, by the robot's name. It leaves out the robots
@@ -125,8 +140,8 @@ func (w *Watcher) robotChecksums(robots []harbor.Robot) map[string]uint32 {
 	return checksums
 }
 
-// ruleChecksums returns one checksum of all enabled rules, under the key "". It returns nil if no rule is
-// enabled.
+// ruleChecksums returns one checksum of all enabled rules. Unlike robots, rules have no names, so its key is "".
+// It returns nil if no rule is enabled.
 func ruleChecksums(rules []harbor.TagRule) map[string]uint32 {
 	var enabled []string
 	for _, rule := range rules {

@@ -120,20 +120,27 @@ func HasOtherHarbor(cfg *config.Config, snap *catalog.Snapshot) bool {
 	})
 }
 
-// awaitTurn waits until Harbor should be asked again, and at most for pause. alive is false if ctx has ended.
+// awaitTurn waits until Harbor should be asked again, and at most for pause. It returns false if ctx has ended.
 //
-// It waits in steps of compareInterval, and stops after a step if that shorter interval applies. The reason for the
-// shorter interval, such as a second Harbor, may appear during the wait.
-func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) (alive bool) {
+// It waits in steps of compareInterval, because a reason for that shorter interval, such as a second Harbor, may
+// appear during the wait.
+func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	for remaining := pause; remaining > 0; remaining -= compareInterval {
-		prompted, alive := w.Recheck.Wait(ctx, minInterval, min(remaining, compareInterval))
-		sitesNeedPublicList := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
-		isDue := prompted || sitesNeedPublicList || HasOtherHarbor(w.Config, w.Node.Catalog())
-		if isDue || !alive {
-			return alive
+		isRequested, alive := w.Recheck.Wait(ctx, minInterval, min(remaining, compareInterval))
+		if !alive {
+			return false
+		}
+		if isRequested || w.usesCompareInterval() {
+			return true
 		}
 	}
 	return true
+}
+
+// usesCompareInterval reports whether compareInterval currently replaces checkInterval.
+func (w *Watcher) usesCompareInterval() bool {
+	sitesNeedPublicList := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
+	return sitesNeedPublicList || HasOtherHarbor(w.Config, w.Node.Catalog())
 }
 
 // listProjects returns the report about Harbor's projects. At headquarters it lists all projects. The reports
@@ -166,6 +173,7 @@ func (w *Watcher) listProjects(ctx context.Context, client *harbor.Client) (*tre
 
 	slices.Sort(report.Public)
 	slices.Sort(report.Private)
+	// The leader compares the settings of the Harbors of headquarters, by their checksums.
 	if HasOtherHarbor(w.Config, w.Node.Catalog()) {
 		report.Settings = w.readSettings(ctx, client, all)
 	}

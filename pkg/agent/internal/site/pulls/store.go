@@ -209,7 +209,8 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	retry := !s.failedAt.IsZero() && time.Since(s.failedAt) >= RetryAfter
+	lastWriteFailed := !s.failedAt.IsZero()
+	retry := lastWriteFailed && time.Since(s.failedAt) >= RetryAfter
 	if src == s.lastSource && !retry {
 		return
 	}
@@ -224,13 +225,16 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 	}
 
 	sameRules := reflect.DeepEqual(next.Rules, s.current.Rules) && maps.Equal(next.Names, s.current.Names)
-	sameHeader := next.Empty() || next.Epoch == s.current.Epoch // empty rules have no file
-	sameFile := sameRules && sameHeader
 	if !sameRules {
 		s.activate(next)
+		s.persist()
+		return
 	}
+
+	// Only the epoch or the version has changed. The file, if there is one, is rewritten only for a new epoch.
+	fileHasOldEpoch := !next.Empty() && next.Epoch != s.current.Epoch
 	s.current = next
-	if !sameFile || retry {
+	if fileHasOldEpoch || retry {
 		s.persist()
 	}
 }
@@ -244,11 +248,10 @@ func (s *Store) Update(snap *catalog.Snapshot, names *naming.Names) {
 func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	access := snap.Access()
 	current := s.current
-	sameEpoch := access.GetEpoch() == current.Epoch
 
 	// The file may be ahead of the catalog. A group that has lost its data has no table until its parent sends one,
 	// and a table may be older than the one from which the current rules came.
-	isOlder := sameEpoch && access.GetVersion() < current.Version
+	isOlder := access.GetEpoch() == current.Epoch && access.GetVersion() < current.Version
 	if access == nil || isOlder {
 		return current
 	}
@@ -265,16 +268,7 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 		next.PublicProjects = current.PublicProjects
 	}
 
-	// A table from another epoch may lack the pull settings by accident, after headquarters was replaced or
-	// restored. That must not open the registry. So use the new rules only if one of these holds:
-	//   - The epoch is the same.
-	//   - An admin has made an explicit setting.
-	//   - The current rules are only the substitute for a damaged file.
-	//   - The current rules require no login, so the registry is open already.
-	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
-	// Rules without an epoch come from no table: Open sets them if the file is damaged.
-	wasDamaged := current.Epoch == ""
-	if sameEpoch || hasSetting || wasDamaged || !current.RequiresAnyLogin() {
+	if !s.mayOpenByAccident(snap) {
 		return next
 	}
 
@@ -288,6 +282,22 @@ func (s *Store) nextRules(snap *catalog.Snapshot) rulesFile {
 	}
 	current.Accounts = next.Accounts
 	return current
+}
+
+// mayOpenByAccident reports whether the rules from a catalog might allow pulls without a login only because its
+// table has lost the pull settings. That can happen in a new epoch, which begins when headquarters is replaced or
+// restored.
+func (s *Store) mayOpenByAccident(snap *catalog.Snapshot) bool {
+	switch {
+	case snap.Access().GetEpoch() == s.current.Epoch:
+		return false
+	case s.current.Epoch == "":
+		return false // the current rules come from no table, like those that Open sets for a damaged file
+	case !s.current.RequiresAnyLogin():
+		return false // the registry is open already
+	}
+	hasExplicitSetting := proto.Size(pull.Setting(snap.GroupConfigs(), s.group)) > 0
+	return !hasExplicitSetting
 }
 
 // activate makes f the current rules, which the registry checks.

@@ -15,7 +15,8 @@ const awaitedTimeout = 6 * time.Minute
 // raises its rank on the link. The tag of a Helm chart waits for the images that were pushed before it, so for
 // a chart these images become awaited, too. rankRose is true if any ref has become awaited.
 func (t *Table) NotePull(ref catalog.Ref) (rankRose bool) {
-	for _, ref := range append(t.imagesBlocking(ref), ref) {
+	needed := append(t.imagesBlocking(ref), ref)
+	for _, ref := range needed {
 		isNewlyAwaited := false
 		t.edit(ref, func(e *entry) {
 			isNewlyAwaited = e.pending != nil && !e.isAwaited()
