@@ -13,79 +13,109 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// search returns the candidates for the base of the attempt's layer, the best one first. searched is false if
-// there was no search: because the rules reject a delta on this link, or because the whole layer has arrived
-// first.
+// search returns the candidates for the base of the attempt's layer, the best one first. The base is an old
+// layer from which a delta rebuilds the new one. Layers are compared by their sketches, which are small samples
+// of their content.
+//
+// searched is false if there was no search: because the rules reject a delta on this link, or because the whole
+// layer has arrived first.
 func (a *attempt) search(ctx context.Context) (found []candidate, searched bool, err error) {
 	f := a.facts()
-	// With "delta: always", the speed of the link does not matter, so it need not be measured.
-	isMeasured := f.always || f.rate > 0
-	if isMeasured && decide(f) == takeLayer {
+	// The rules need the speed of the link, which a download measures. With "delta: always", they do not.
+	mustMeasureLink := !f.always && f.rate <= 0
+	if !mustMeasureLink && decide(f) == takeLayer {
 		return nil, false, nil
 	}
 
-	// The layer belongs to an update if this site has earlier images of its repository.
+	// The layer belongs to an update if this site has earlier images of its repository. The answer is computed
+	// on demand and only once, because that reads many manifests.
 	isUpdate := sync.OnceValue(func() bool { return len(a.earlierLayers(ctx, a.Request)) > 0 })
-	if !isMeasured || f.downloadsDuringSearch(isUpdate) {
+	if mustMeasureLink || f.downloadsDuringSearch(isUpdate) {
 		found, searched, err = a.searchWhileDownloading(ctx, isUpdate)
 		if searched || err != nil || a.hasWholeLayer() {
 			return found, searched, err
 		}
+		// The download was stopped, so that the search below runs without it.
 	}
+	return a.searchWithoutDownload(ctx)
+}
 
-	// Search without a download.
+// searchWithoutDownload gets the sketch of the layer from the source, and then finds the candidates. Its results
+// are those of search.
+func (a *attempt) searchWithoutDownload(ctx context.Context) (found []candidate, searched bool, err error) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	deadline := time.Now().Add(a.facts().answerTimeout())
-	err = a.askWithRetry(ctx, deadline, a.getSketch)
-	if err != nil || a.hasWholeLayer() {
+	if err := a.askWithRetry(ctx, deadline, a.getSketch); err != nil {
 		return nil, false, err
+	}
+	// If the source is slow to answer, askWithRetry downloads the layer in the meantime.
+	if a.hasWholeLayer() {
+		return nil, false, nil
 	}
 	return a.findCandidates(ctx), true, nil
 }
 
-// searchWhileDownloading downloads the layer until the speed of the link is known. It then continues in one of
-// three ways:
-//
-//   - If a delta is not worthwhile, it finishes the download, without a search.
-//   - If bytes are cheap and the layer is no update, it searches while the download continues, and stops the
-//     download if it finds a promising base. Only in this case is searched true.
-//   - Otherwise it stops the download, so that the caller searches.
+// searchWhileDownloading downloads the layer. As soon as the speed of the link is known, it lets
+// parallelSearch.startIfUseful decide whether a search runs, and whether the download continues. Its results are
+// those of search.
 func (a *attempt) searchWhileDownloading(
 	ctx context.Context, isUpdate func() bool,
 ) (found []candidate, searched bool, err error) {
-	searchCtx, stop := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	var stopDownload atomic.Bool
+	searchCtx, cancelSearch := context.WithCancel(ctx)
+	s := &parallelSearch{attempt: a, isUpdate: isUpdate}
 
-	onMeasured := sync.OnceFunc(func() {
-		f := a.facts()
-		switch {
-		case decide(f) == takeLayer:
-			// The download runs to its end.
-		case f.downloadsDuringSearch(isUpdate):
-			running.Go(func() {
-				// An error is ignored. Without the sketch, the search finds only the layers of the
-				// repository's earlier images.
-				_ = a.getSketch(searchCtx)
-				found = a.findCandidates(searchCtx)
-				searched = true
-				stopDownload.Store(slices.ContainsFunc(found, a.isWorthAsking))
-			})
-		default:
-			stopDownload.Store(true)
-		}
-	})
-
-	err = a.Download(ctx, func() bool {
+	var decideOnce sync.Once
+	shouldStop := func() bool {
 		if a.rate() > 0 {
-			onMeasured()
+			decideOnce.Do(func() { s.startIfUseful(searchCtx) })
 		}
-		return stopDownload.Load()
-	})
+		return s.stopDownload.Load()
+	}
+	err = a.Download(ctx, shouldStop)
 
-	stop()
-	running.Wait()
-	return found, searched, err
+	cancelSearch()
+	s.running.Wait()
+	return s.found, s.searched, err
+}
+
+// parallelSearch is a search that may run during the download of the layer.
+type parallelSearch struct {
+	attempt  *attempt
+	isUpdate func() bool
+
+	stopDownload atomic.Bool // set to end the download early
+	running      sync.WaitGroup
+
+	// The results may be read only after running.Wait has returned.
+	found    []candidate
+	searched bool
+}
+
+// startIfUseful starts the search in the background, if the rules want one during the download. The speed of
+// the link must be known.
+func (s *parallelSearch) startIfUseful(ctx context.Context) {
+	f := s.attempt.facts()
+	switch {
+	case decide(f) == takeLayer:
+		// A delta is not worthwhile, so the download runs to its end.
+	case f.downloadsDuringSearch(s.isUpdate):
+		// Bytes are cheap, and a base is unlikely because the layer is no update.
+		s.running.Go(func() { s.run(ctx) })
+	default:
+		// The download may be wasted, so attempt.search continues without it.
+		s.stopDownload.Store(true)
+	}
+}
+
+// run finds the candidates, and stops the download if one of them is promising.
+func (s *parallelSearch) run(ctx context.Context) {
+	a := s.attempt
+	// An error is ignored. Without the sketch, the search finds only the layers of the repository's earlier
+	// images.
+	_ = a.getSketch(ctx)
+	s.found = a.findCandidates(ctx)
+	s.searched = true
+	s.stopDownload.Store(slices.ContainsFunc(s.found, a.isWorthAsking))
 }
 
 // getSketch requests the sketch of the attempt's layer from the source, unless this site already has it.
@@ -100,8 +130,8 @@ func (a *attempt) getSketch(ctx context.Context) error {
 	return err
 }
 
-// findCandidates calls Site.candidates, and stops the making of missing sketches once the layer cannot wait
-// any longer.
+// findCandidates returns the possible bases, the most similar one first. It may have to read some of them to
+// make their sketches. That can be slow, so it is canceled once the layer cannot wait any longer.
 func (a *attempt) findCandidates(ctx context.Context) []candidate {
 	sketchCtx, cancel := context.WithCancel(ctx)
 	deadline := time.Now().Add(a.facts().answerTimeout())

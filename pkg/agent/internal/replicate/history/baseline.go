@@ -144,17 +144,10 @@ func (h *History) loadBaseline() error {
 // counts as a push. It does so if the configuration asks to publish existing tags, or if version 0.1.0 of the
 // agent has already read the whole registry.
 func (h *History) skipBaselineIfNeedless() error {
-	// Version 0.1.0 stored BaselineKey only after it had read everything. Later versions also store the
-	// progress of their sweeps, and entries for repositories.
-	hasSwept, err := h.hasValue(BaselineKey)
+	isFromFirstVersion, err := h.wasSweptByFirstVersion()
 	if err != nil {
 		return err
 	}
-	hasProgress, err := h.hasValue(SweepKey)
-	if err != nil {
-		return err
-	}
-	isFromFirstVersion := hasSwept && !hasProgress && len(h.baseline.repositories) == 0
 
 	loss := h.LastLoss()
 	wasLost := !loss.At.IsZero()
@@ -167,6 +160,21 @@ func (h *History) skipBaselineIfNeedless() error {
 	}
 	// Enter a complete list that has no repositories, so that every repository counts as new.
 	return h.EnterBaseline(nil /* found */, nil /* configured */, true /* complete */)
+}
+
+// wasSweptByFirstVersion reports whether the store is from version 0.1.0 of the agent, and that version had read
+// the whole registry. It stored BaselineKey only after it had read everything. Later versions also store the
+// progress of their sweeps, and entries for repositories.
+func (h *History) wasSweptByFirstVersion() (bool, error) {
+	hasSwept, err := h.hasValue(BaselineKey)
+	if err != nil {
+		return false, err
+	}
+	hasProgress, err := h.hasValue(SweepKey)
+	if err != nil {
+		return false, err
+	}
+	return hasSwept && !hasProgress && len(h.baseline.repositories) == 0, nil
 }
 
 // hasValue reports whether the store has a key.
@@ -215,8 +223,8 @@ func (h *History) HasBaseline(repo string) bool {
 // It may then be an old repository that was hidden from the agent's account.
 func (h *History) isPresumedNew(repo string) bool {
 	e, _ := h.BaselineOf(repo)
-	wasListed := !e.At.IsZero() && e.MissingFor == nil
-	if wasListed || !h.HasBaseline(repo) {
+	tagsWereListed := !e.At.IsZero() && e.MissingFor == nil
+	if tagsWereListed || !h.HasBaseline(repo) {
 		return false
 	}
 
@@ -239,10 +247,11 @@ func (h *History) BaselineAt(repo string) time.Time {
 	b := &h.baseline
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if at := b.repositories[repo].At; !at.IsZero() || b.reposListed == nil {
-		return at
+	at := b.repositories[repo].At
+	if at.IsZero() && b.reposListed != nil {
+		return b.reposListed.At
 	}
-	return b.reposListed.At
+	return at
 }
 
 // ReposListed reports whether a complete list of the registry's repositories was read since the last loss of
@@ -273,51 +282,66 @@ func (h *History) EnterBaseline(found, configured []string, complete bool) error
 	baseline.mu.Lock()
 	defer baseline.mu.Unlock()
 
-	wasListed := baseline.reposListed != nil && baseline.reposListed.Losses == losses
+	hadCompleteList := baseline.reposListed != nil && baseline.reposListed.Losses == losses
 	entries := map[string]BaselineEntry{}
-	enter := func(repos []string, pending bool) {
-		for _, repo := range repos {
-			if _, isEntered := entries[repo]; isEntered || desired.IsOwnRepository(repo) {
-				continue
-			}
-			stored, ok := baseline.repositories[repo]
-			if !ok || stored.Losses != losses {
-				entries[repo] = BaselineEntry{Losses: losses, Pending: pending}
-			}
+	for _, repo := range configured {
+		if baseline.needsEntryLocked(repo, losses) {
+			entries[repo] = BaselineEntry{Losses: losses, Pending: true}
 		}
 	}
-	enter(found, !wasListed /* pending */)
-	enter(configured, true /* pending */)
-
-	isFirstCompleteList := complete && !wasListed
-	if !isFirstCompleteList && len(entries) == 0 {
-		return nil
+	// For a repository that is in both lists, this replaces the entry from above.
+	for _, repo := range found {
+		if baseline.needsEntryLocked(repo, losses) {
+			entries[repo] = BaselineEntry{Losses: losses, Pending: !hadCompleteList}
+		}
 	}
 
+	var reposListed *BaselineEntry
+	if complete && !hadCompleteList {
+		reposListed = &BaselineEntry{Losses: losses, At: h.Env.Now(), MissingFor: &h.Config.Registry.Username}
+	}
+	return h.storeEntriesLocked(entries, reposListed)
+}
+
+// needsEntryLocked reports whether a repository has no entry for the given number of losses of the registry, and
+// is not one of fanout's own. The caller must hold b.mu.
+func (b *Baseline) needsEntryLocked(repo string, losses int) bool {
+	if desired.IsOwnRepository(repo) {
+		return false
+	}
+	entry, ok := b.repositories[repo]
+	return !ok || entry.Losses != losses
+}
+
+// storeEntriesLocked stores the entries of repositories in one transaction. Unless reposListed is nil, it also
+// stores that as the entry for the list of repositories. The caller must hold h.baseline.mu.
+func (h *History) storeEntriesLocked(entries map[string]BaselineEntry, reposListed *BaselineEntry) error {
 	values := map[string][]byte{}
-	put := func(key string, e BaselineEntry) (err error) {
-		values[key], err = json.Marshal(e)
-		return err
-	}
-	for repo, e := range entries {
-		if err := put(BaselinePrefix+repo, e); err != nil {
+	for repo, entry := range entries {
+		value, err := json.Marshal(entry)
+		if err != nil {
 			return err
 		}
+		values[BaselinePrefix+repo] = value
 	}
-	listEntry := BaselineEntry{Losses: losses, At: h.Env.Now(), MissingFor: &h.Config.Registry.Username}
-	if isFirstCompleteList {
-		if err := put(reposListedKey, listEntry); err != nil {
+	if reposListed != nil {
+		value, err := json.Marshal(reposListed)
+		if err != nil {
 			return err
 		}
+		values[reposListedKey] = value
+	}
+	if len(values) == 0 {
+		return nil
 	}
 	if err := h.Store.PutValues(values); err != nil {
 		return err
 	}
 
 	// The copy in memory changes only after the store has the entries.
-	maps.Copy(baseline.repositories, entries)
-	if isFirstCompleteList {
-		baseline.reposListed = &listEntry
+	maps.Copy(h.baseline.repositories, entries)
+	if reposListed != nil {
+		h.baseline.reposListed = reposListed
 	}
 	return nil
 }
@@ -387,15 +411,20 @@ func (h *History) listBaselineIf(ctx, startCtx context.Context, repo string, isN
 	if err := h.Refs.MarkOld(repo, tags, loss.At); err != nil {
 		return err
 	}
+	return h.markListed(repo, exists, loss.Losses)
+}
 
+// markListed stores that the old tags of a repository have been listed. exists is false if the registry has no
+// such repository. losses is the number of losses of the registry when the list began.
+func (h *History) markListed(repo string, exists bool, losses int) error {
 	baseline := &h.baseline
 	baseline.mu.Lock()
 	defer baseline.mu.Unlock()
-	if baseline.repositories[repo].Losses > loss.Losses {
+	if baseline.repositories[repo].Losses > losses {
 		return nil // The registry was lost during the list, so the tags will be listed again.
 	}
 
-	entry := BaselineEntry{Losses: loss.Losses, At: h.Env.Now()}
+	entry := BaselineEntry{Losses: losses, At: h.Env.Now()}
 	if !exists {
 		entry.MissingFor = &h.Config.Registry.Username
 	}

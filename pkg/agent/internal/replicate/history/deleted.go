@@ -36,13 +36,14 @@ func (h *History) NoteDeleted(ev registry.Event) {
 func (h *History) DeletionReported(rec *catalogv1.Record, wasServed bool) bool {
 	ref := catalog.RefOf(rec)
 	digest := rec.GetTarget().GetDigest()
+	// The time of the record comes from the clock of another site, which may be ahead.
 	earliestPublishedAt := rec.GetPublishedAt().AsTime().Add(-causes.MaxClockDifference)
 
 	// A notification names either the tag or the manifest: see NoteDeleted.
 	for _, key := range []string{ref.String(), ref.Repository + "@" + digest} {
 		deletion, _ := h.deletions.Peek(key)
-		isImplied := deletion.Digest == "" && wasServed
-		if deletion.Digest != digest && !isImplied {
+		isAboutImage := deletion.Digest == digest || (deletion.Digest == "" && wasServed)
+		if !isAboutImage {
 			continue
 		}
 		if deletion.At.After(earliestPublishedAt) && deletion.At.After(h.Refs.LastPush(ref).At) {
@@ -69,15 +70,23 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 	if _, err := h.Registry.Resolve(ctx, repo, target.GetDigest()); err == nil {
 		return h.isOnlyTag(ctx, rec)
 	}
+	return h.hasRemainingBlobs(ctx, repo, target.GetDigest(), content)
+}
 
-	// The manifest is gone. The blobs count only if all manifests below it are gone, too, and no blob is
-	// missing.
+// hasRemainingBlobs reports whether the registry has none of the manifests of an image but all of its blobs, and
+// at least one of these belongs to no other image.
+func (h *History) hasRemainingBlobs(ctx context.Context, repo, imageDigest string, content registry.Closure) (bool, error) {
 	for _, m := range content.Manifests {
-		if _, err := h.Registry.Resolve(ctx, repo, m.Digest); !errors.Is(err, registry.ErrNotFound) {
-			return false, err // err is nil if the manifest still exists
+		_, err := h.Registry.Resolve(ctx, repo, m.Digest)
+		if err == nil {
+			return false, nil // The manifest still exists.
+		}
+		if !errors.Is(err, registry.ErrNotFound) {
+			return false, err
 		}
 	}
-	uniqueBlobs := map[string]bool{}
+
+	blobs := map[string]bool{}
 	for _, b := range content.Blobs {
 		_, err := h.Registry.StatBlob(ctx, repo, b.GetDigest())
 		if errors.Is(err, registry.ErrNotFound) {
@@ -86,12 +95,12 @@ func (h *History) HasRemainingContent(ctx context.Context, rec *catalogv1.Record
 		if err != nil {
 			return false, err
 		}
-		uniqueBlobs[b.GetDigest()] = true
+		blobs[b.GetDigest()] = true
 	}
 
 	// A blob that another image of the repository contains proves nothing, since a backup can have it, too.
-	h.dropSharedBlobs(ctx, uniqueBlobs, repo, target.GetDigest())
-	return len(uniqueBlobs) > 0, nil
+	h.dropSharedBlobs(ctx, blobs, repo, imageDigest)
+	return len(blobs) > 0, nil
 }
 
 // dropSharedBlobs removes each blob from blobs that another image of the repository contains. It checks the

@@ -49,15 +49,11 @@ func (h *History) CountExisting(ctx context.Context) {
 	for first := true; ; first = false {
 		began := time.Now()
 		snap := h.Desired.Catalog()
-		settings := snap.Settings().GetPublish()
 		result, err := h.loadOrCount(snap, first)
 		if err != nil {
 			h.Logger.Warn("images from before fanout were not counted", "error", err)
 		} else {
-			h.Existing.since.Store(&result.Since)
-			if h.Existing.Images.Swap(result.Images) != result.Images {
-				h.Report.Set() // the site's report has the number
-			}
+			h.setExisting(result)
 		}
 		if result.Images > 0 && !hasLogged {
 			hasLogged = true
@@ -66,26 +62,42 @@ func (h *History) CountExisting(ctx context.Context) {
 		}
 		nextCountAt := time.Now().Add(max(minCountInterval, countIntervalFactor*time.Since(began)))
 
-		// Wait for a change that can affect the count.
-		for needsCount := false; !needsCount; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-h.Refs.OldChanged:
-				needsCount = true
-			case <-changed:
-				needsCount = !proto.Equal(settings, h.Desired.Catalog().Settings().GetPublish())
-			}
+		if !h.waitUntilCountOutdated(ctx, changed, snap) {
+			return
 		}
-
-		// The stored count, if there is one, is outdated now. If it can't be removed and the agent restarts,
-		// it reports the old number until the next change.
-		if isStored := result.Settings != nil; isStored {
+		if result.isStored() {
+			// If the removal fails and the agent restarts, it reports the old number until the next change.
 			_ = h.Store.PutValue(countKey, nil) // nil deletes the key
 		}
 
 		if !wait.Sleep(ctx, time.Until(nextCountAt)) {
 			return
+		}
+	}
+}
+
+// setExisting copies the result of a count to h.Existing.
+func (h *History) setExisting(count existingCount) {
+	h.Existing.since.Store(&count.Since)
+	previous := h.Existing.Images.Swap(count.Images)
+	if previous != count.Images {
+		h.Report.Set() // The site's report has the number, so it must be sent again.
+	}
+}
+
+// waitUntilCountOutdated waits until the old tags change, or until the settings for publishing differ from those
+// in counted. It returns false if ctx ends first.
+func (h *History) waitUntilCountOutdated(ctx context.Context, catalogChanged <-chan struct{}, counted *catalog.Snapshot) bool {
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-h.Refs.OldChanged:
+			return true
+		case <-catalogChanged:
+			if !proto.Equal(counted.Settings().GetPublish(), h.Desired.Catalog().Settings().GetPublish()) {
+				return true
+			}
 		}
 	}
 }
@@ -104,21 +116,25 @@ type existingCount struct {
 	Settings []byte
 }
 
-// loadOrCount counts the existing images. If first is true, this is the first count of the process, and a
-// stored count for the same settings is returned instead.
-func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (result existingCount, err error) {
+// isStored reports whether the count was read from the store or written to it.
+func (c existingCount) isStored() bool { return c.Settings != nil }
+
+// loadOrCount counts the existing images, and stores the result. If first is true, this is the first count of
+// the process, and a stored count for the same settings is returned instead.
+func (h *History) loadOrCount(snap *catalog.Snapshot, first bool) (existingCount, error) {
 	// Marshal can't fail, since the settings were decoded from a message.
 	settings, _ := proto.MarshalOptions{Deterministic: true}.Marshal(snap.Settings().GetPublish())
 	usesStore := h.Config.Headquarters() && len(settings) > 0
 	if usesStore && first {
-		readErr := h.Store.ReadValue(countKey, &result)
-		if readErr == nil && bytes.Equal(result.Settings, settings) {
-			return result, nil
+		var stored existingCount
+		err := h.Store.ReadValue(countKey, &stored)
+		if err == nil && bytes.Equal(stored.Settings, settings) {
+			return stored, nil
 		}
 	}
 
-	result = existingCount{}
-	err = h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
+	var result existingCount
+	err := h.EachExisting(func(_ catalog.Ref, st refs.Stored) bool {
 		result.Images++
 		if result.Since.IsZero() || st.At.Before(result.Since) {
 			result.Since = st.At
@@ -142,7 +158,10 @@ func (h *History) EachExisting(yield func(catalog.Ref, refs.Stored) bool) error 
 		return nil
 	}
 	return h.Refs.Each(func(ref catalog.Ref, st refs.Stored) bool {
-		return !isExisting(snap, ref, st) || yield(ref, st) // true continues with the next ref
+		if !isExisting(snap, ref, st) {
+			return true // Continue with the next ref.
+		}
+		return yield(ref, st)
 	})
 }
 

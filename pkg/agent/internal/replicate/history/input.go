@@ -25,16 +25,16 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	settings := snap.Settings()
 	pushedAt := h.Refs.LastPush(ref).TimeOf(observed)
 
-	// A stored revision counts as 0 if it belongs to another history of the catalog, or to a deletion that the
-	// catalog no longer remembers.
-	inEpoch := st.InEpochOf(snap).WithoutPrunedRevision(snap, rec)
+	// The merge compares the stored revisions with that of the record. So they count as 0 if they belong to
+	// another history of the catalog, or to a deletion that the catalog no longer remembers.
+	revisions := st.InEpochOf(snap).WithoutPrunedRevision(snap, rec)
 	in := reconcile.Input{
 		Place:          reconcile.Below,
 		Ours:           reconcile.Side{Known: true, Digest: observed},
 		Base:           reconcile.Side{Known: st.Base != "" || st.BaseRevision > 0, Digest: st.Base},
-		BaseRevision:   inEpoch.BaseRevision,
+		BaseRevision:   revisions.BaseRevision,
 		Intent:         st.Intent,
-		IntentRevision: inEpoch.IntentRevision,
+		IntentRevision: revisions.IntentRevision,
 		Theirs:         rec,
 		Drift:          reconcile.Drift{Changed: settings.GetDrift().GetChanged(), Deleted: settings.GetDrift().GetDeleted()},
 		PushedAt:       pushedAt,
@@ -43,15 +43,12 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		Own:            h.isFromThisRegistry(rec),
 	}
 
-	if rec.GetDeleted() && catalog.HistoryFull(rec) {
-		// Older digests may be missing from a full history. The merge must know that only for a real deletion.
-		in.HistoryFull = isReallyDeleted(snap, ref)
-	}
+	// The history of a record lists the earlier digests of its tag, up to a limit. If it is full, older digests
+	// may be missing. The merge must know that only for a real deletion.
+	in.HistoryFull = rec.GetDeleted() && catalog.HistoryFull(rec) && isReallyDeleted(snap, ref)
 
-	if rec != nil && !h.Config.Headquarters() {
-		compareWithBackup(&in, snap, st.LastChange(observed))
-	}
 	if h.Config.Headquarters() {
+		// Only headquarters publishes pushes and deletions, so only it needs the facts that decide about them.
 		in.Place = reconcile.Headquarters
 		in.PublishMatch = desired.IsPublishable(settings.GetPublish(), ref)
 		in.Deletes = settings.GetPublish().GetDeletes()
@@ -59,10 +56,12 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.TheirsShown = h.Refs.WasServed(rec)
 		in.Existing = h.isOld(ref, rec, st, observed)
 		h.compareWithRestored(&in, snap, st)
+	} else if rec != nil {
+		compareWithBackup(&in, snap, st.LastChange(observed))
 	}
 
-	// BaseIsNewer makes the tag keep its image, because a restore of headquarters has brought back an older
-	// record.
+	// If headquarters was restored from a backup, a person may have to choose the image of the ref. Until then,
+	// BaseIsNewer makes the tag keep its image.
 	in.BaseIsNewer = in.BaseIsNewer || h.awaitsDecision(ref, in, snap)
 	return in
 }
@@ -80,17 +79,23 @@ func isReallyDeleted(snap *catalog.Snapshot, ref catalog.Ref) bool {
 }
 
 // compareWithBackup adjusts the input at a site below headquarters, after headquarters was restored from a
-// backup. lastChange is the last change that this site made to the tag. If the backup lacks that change, the
-// site keeps its newer image. The exception is that a person has ordered the group to move back to the backup.
+// backup. lastChange is the last change that this site made to the tag. Nothing is adjusted unless the restore
+// has lost that change.
 func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, lastChange *catalogv1.Decision) {
 	epochs := recovery.HistoryOf(snap)
 	if !epochs.IsLost(lastChange) {
 		return
 	}
 
+	// The site may keep its newer image, unless a person has ordered the group to move back to the backup.
 	movesBack := snap.Recovery().GetMoveBackTo() == epochs.Epoch
 	in.BaseIsNewer = !movesBack && epochs.KeepsDelivered(lastChange, in.Theirs, catalog.TagDigest(in.Theirs))
-	if !in.BaseIsNewer && in.Theirs.GetDeleted() && lastChange.GetDigest() != "" {
+	if in.BaseIsNewer {
+		return
+	}
+
+	deliveredImage := lastChange.GetDigest() != ""
+	if deliveredImage && in.Theirs.GetDeleted() {
 		// The deleted record does not list this site's image, but that image came from a lost record of the
 		// ref. Any revision above 0 tells the merge so, and the deletion then applies to the image.
 		in.BaseRevision = 1
@@ -104,6 +109,8 @@ func (h *History) PushedHere(rec *catalogv1.Record) bool {
 		return false
 	}
 
+	// The push came before the record was published, and before this site saw the record. So the earlier of the
+	// two times is the better estimate.
 	pushedAt := rec.GetPublishedAt().AsTime()
 	if seen := h.Refs.SeenAt(rec); !seen.IsZero() && seen.Before(pushedAt) {
 		pushedAt = seen
@@ -119,10 +126,7 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 	if !in.PushedAt.IsZero() || reconcile.Merge(in).Action != reconcile.Conflict {
 		return false, nil
 	}
-	knowsOwnPuts := in.Base.Known && !h.Desired.IsStorageShared()
-	// Leave the conflict if the image may be an earlier delivery instead of a push. Usually the record's history
-	// would show that. But a full history may have dropped the digest, so the site must know its own puts.
-	if catalog.HistoryFull(in.Theirs) && !knowsOwnPuts {
+	if h.mayBeEarlierDelivery(in) {
 		return false, nil
 	}
 
@@ -140,4 +144,12 @@ func (h *History) DatePush(ctx context.Context, ref catalog.Ref, in reconcile.In
 
 	h.Refs.NotePush(ref, refs.Push{At: pushedAt, Digest: in.Ours.Digest})
 	return true, nil
+}
+
+// mayBeEarlierDelivery reports whether an agent, and not a client, may have put the conflicting image into the
+// registry. Usually the record's history would show that, but a full history may have dropped the digest. The
+// site can then rule it out only if it has its stored state, and no other site writes to its storage.
+func (h *History) mayBeEarlierDelivery(in reconcile.Input) bool {
+	knowsAllDeliveries := in.Base.Known && !h.Desired.IsStorageShared()
+	return catalog.HistoryFull(in.Theirs) && !knowsAllDeliveries
 }
