@@ -55,9 +55,9 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		// TheirsShown means that this site has seen the tag point to the record's image.
 		in.TheirsShown = h.Refs.WasServed(rec)
 		in.Existing = h.isOld(ref, rec, st, observed)
-		h.compareWithRestored(&in, snap, st)
+		h.adjustForRestoreAtHeadquarters(&in, snap, st)
 	} else if rec != nil {
-		compareWithBackup(&in, snap, st.LastChange(observed))
+		adjustForRestoreBelow(&in, snap, st.LastChange(observed))
 	}
 
 	// If headquarters was restored from a backup, a person may have to choose the image of the ref. Until then,
@@ -78,10 +78,10 @@ func isReallyDeleted(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	return catalog.Tombstone(record) && desired.ChangedBy(record) == ""
 }
 
-// compareWithBackup adjusts the input at a site below headquarters, after headquarters was restored from a
+// adjustForRestoreBelow adjusts the input at a site below headquarters, after headquarters was restored from a
 // backup. lastChange is the last change that this site made to the tag. Nothing is adjusted unless the restore
 // has lost that change.
-func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, lastChange *catalogv1.Decision) {
+func adjustForRestoreBelow(in *reconcile.Input, snap *catalog.Snapshot, lastChange *catalogv1.Decision) {
 	epochs := recovery.HistoryOf(snap)
 	if !epochs.IsLost(lastChange) {
 		return

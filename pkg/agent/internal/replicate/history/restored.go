@@ -27,10 +27,10 @@ import (
 // isSuspended reports whether this is a headquarters that must change nothing but its own catalog, as during a restore.
 func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended() }
 
-// compareWithRestored adjusts the input at headquarters for a record from the backup that this site has not
+// adjustForRestoreAtHeadquarters adjusts the input at headquarters for a record from the backup that this site has not
 // applied yet. The registry may be older or newer than that record, so only a notification proves that a
 // different image is a push.
-func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
+func (h *History) adjustForRestoreAtHeadquarters(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
 	rec := in.Theirs
 	epochs := recovery.HistoryOf(snap)
 	wanted := catalog.TagDigest(rec)
