@@ -19,7 +19,8 @@ import (
 // The leader learns the addresses from its parent, and passes them to the other members in the roster, its
 // description of the group. The parent reports the fabric addresses that its members advertise for calls from
 // other agents. A route is the address at which this group really reaches such a member, for example through a
-// forwarded port.
+// forwarded port. A fallback parent is the parent's parent, to which the group attaches while its parent can't be
+// reached.
 
 // openKnownAddresses opens this site's file of known addresses.
 func openKnownAddresses(cfg *Config) *known.Book {
@@ -37,13 +38,16 @@ func openKnownAddresses(cfg *Config) *known.Book {
 // result also has the addresses that are in use. Above does not need a leader.
 func (n *Node) Above() known.Above {
 	above := n.known.Above()
-	if roster := n.currentRoster(); roster.GetParent() != "" {
+	if roster := n.currentRoster(); rosterShowsAttached(roster) {
 		for _, m := range roster.GetParents() {
 			above.InUse = append(above.InUse, m.GetFabricAddress())
 		}
 	}
 	return above
 }
+
+// rosterShowsAttached reports whether the group's leader is attached to a parent. Only then does its roster name one.
+func rosterShowsAttached(roster *treev1.Roster) bool { return roster.GetParent() != "" }
 
 // StoredAddresses returns the fabric addresses of the other members and of the groups above, as a site has
 // last stored them. It is for a site whose node can't start, so it does not need the raft log.
@@ -79,7 +83,7 @@ func (n *Node) saveKnownAddresses(ctx context.Context) {
 func (l *leadership) parentMembers() *treev1.Parents {
 	var all []string
 	for _, m := range l.node.Catalog().Members() {
-		// This also skips a member that has never run, whose address is empty.
+		// Nobody can dial a wildcard address. The empty address of a member that has never run counts as one.
 		if !isWildcard(m.GetFabricAddress()) {
 			all = append(all, m.GetFabricAddress())
 		}
@@ -110,18 +114,20 @@ func (n *Node) routesTo(role known.Role) *treev1.GroupAddresses {
 	return groupAddresses(addrs.Group, addrs.Routes)
 }
 
-// learnFromLeader stores the addresses of the groups above that the leader has sent in a roster. If the leader
-// is attached (its roster names a parent), they are always stored. A leader that is not attached may know
-// fewer addresses than this member, so its addresses are stored only if this member has learned none.
+// learnFromLeader stores the addresses of the groups above that the leader has sent in a roster. A leader that is
+// not attached may know fewer addresses than this member, so its addresses replace none that were learned before.
 func (n *Node) learnFromLeader(roster *treev1.Roster) {
 	learn := func(role known.Role, reported *treev1.GroupAddresses) {
-		if roster.GetParent() != "" || n.known.Addresses(role).Group == "" {
+		if rosterShowsAttached(roster) || !n.hasLearnedAddresses(role) {
 			n.known.Learn(role, reported.GetGroup(), reported.GetAddresses())
 		}
 	}
 	learn(known.Parent, roster.GetKnownParents())
 	learn(known.Fallback, roster.GetKnownFallbacks())
 }
+
+// hasLearnedAddresses reports whether this member has learned of a group above that has the given role.
+func (n *Node) hasLearnedAddresses(role known.Role) bool { return n.known.Addresses(role).Group != "" }
 
 // groupAddresses returns the message with the addresses of a group, or nil if there are none.
 func groupAddresses(group string, addrs []string) *treev1.GroupAddresses {

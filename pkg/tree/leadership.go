@@ -117,7 +117,7 @@ type leadership struct {
 
 // leadWhenElected runs a leadership for each term in which raft elects this member, until ctx ends.
 func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
-	var current *leadership
+	var current *leadership // nil while this member does not lead
 	endTerm := func() {
 		if current != nil {
 			current.cancel(ErrNotRoot)
@@ -179,6 +179,7 @@ func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	l.table.GroupsOf = n.siteGroups.get
 	l.table.GoneAfter = n.cfg.Timeouts.Gone
 	l.table.Env = n.cfg.Env
+	// Only headquarters is sure of the newest revision, to which the table limits the revisions in reports.
 	if n.cfg.isHeadquarters() {
 		l.table.Newest = func() *catalogv1.Position { return n.Catalog().Position() }
 	}
@@ -212,14 +213,13 @@ func (l *leadership) run() {
 
 	node := l.node
 	node.log.Info("this site is now the root", "term", l.raft.CurrentTerm())
-	if ahead := node.Catalog().Clock().Sub(node.cfg.Env.Now()); ahead > maxClockLag {
-		node.log.Warn("the clock here is behind the times in the catalog", "reason",
-			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", ahead.Round(time.Second)))
-	}
+	l.warnIfClockLags()
 
-	// The list of members is stored before the log has anything of value. If that fails, joinGroup tries
-	// again.
+	// Repair needs the list of members if the raft log gets damaged. So store it in its own file before this
+	// leader writes anything of value to the log. If that fails, joinGroup tries again.
 	_ = node.storeServers()
+
+	// From here on, the rest of the node treats this member as the leader.
 	node.metrics.isLeader.Set(1)
 	node.leadership.Store(l)
 	node.removedByPeer.Store(false)
@@ -252,6 +252,15 @@ func (l *leadership) run() {
 	node.log.Info("this site is no longer the root")
 }
 
+// warnIfClockLags logs a warning if this member's clock is far behind the latest time in the catalog.
+func (l *leadership) warnIfClockLags() {
+	lag := l.node.Catalog().Clock().Sub(l.node.cfg.Env.Now())
+	if lag > maxClockLag {
+		l.node.log.Warn("the clock here is behind the times in the catalog", "reason",
+			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", lag.Round(time.Second)))
+	}
+}
+
 // awaitBarrier waits until everything that earlier terms have committed is applied here. It returns false if
 // the term ends first, or if the state machine has failed to apply a command.
 func (l *leadership) awaitBarrier() (mayLead bool) {
@@ -276,8 +285,9 @@ func (n *Node) RootContext(ctx context.Context) (context.Context, bool) {
 	}
 
 	termCtx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(l.ctx, func() { cancel(ErrNotRoot) })
-	context.AfterFunc(termCtx, func() { stop() })
+	stopWatchingTerm := context.AfterFunc(l.ctx, func() { cancel(ErrNotRoot) })
+	// If ctx ends first, release the watch, which would otherwise stay until the end of the term.
+	context.AfterFunc(termCtx, func() { stopWatchingTerm() })
 	return termCtx, true
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -20,42 +21,54 @@ const maxLeftoverPatterns = 256
 // stored in the catalog, because health reports are lost in an election. Otherwise every site that is switched
 // off would have to be suspected of serving any image.
 func (l *leadership) leftoversOf(stored, updated *catalogv1.Group) *catalogv1.Scope {
-	var repositories []string
-	var suspected *catalogv1.Scope
+	reported := &catalogv1.Scope{}
+	allHaveListed := true
 	for _, site := range updated.GetSites() {
 		siteHealth := l.table.ReadSite(site.GetSite())
-		// A site lists a limited number of tags. Unlisted has the repositories in which it has more.
-		repositories = append(repositories, siteHealth.GetLeftovers().GetUnlisted()...)
-		for _, tag := range siteHealth.GetLeftovers().GetTags() {
-			repositories = append(repositories, tag.GetRepository())
+		for _, repository := range leftoverRepositories(siteHealth.GetLeftovers()) {
+			reported.AnyOf = append(reported.AnyOf, &catalogv1.Subscription{Repositories: []string{repository}})
 		}
 
-		// If a site has not listed its leftovers yet, suspect it of having some:
-		//   - in the repositories that are already stored as leftovers, and
-		//   - if the group now subscribes to less, in all repositories that it subscribed to before (its demand).
-		//
-		// A witness (registry type "none") has no registry, so it is never suspected.
-		if site.GetRegistryType() != "none" && !hasListedLeftovers(siteHealth, updated) {
-			suspected = stored.GetLeftovers()
-			if subscribesToLess(stored, updated) {
-				suspected = catalog.Union(suspected, stored.GetDemand())
-			}
+		hasRegistry := site.GetRegistryType() != health.Witness
+		if hasRegistry && !hasListedLeftovers(siteHealth, updated) {
+			allHaveListed = false
 		}
 	}
 
-	reported := &catalogv1.Scope{}
-	for _, repository := range repositories {
-		reported.AnyOf = append(reported.AnyOf, &catalogv1.Subscription{Repositories: []string{repository}})
+	var suspected *catalogv1.Scope
+	if !allHaveListed {
+		suspected = suspectedLeftovers(stored, updated)
 	}
 
-	switch all := catalog.Union(suspected, reported); {
-	case len(all.GetAnyOf()) == 0:
+	all := catalog.Union(suspected, reported)
+	if len(all.GetAnyOf()) == 0 {
 		return nil
-	case catalog.Patterns(all) > maxLeftoverPatterns || catalog.ValidateScope(all) != nil:
-		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
-	default:
-		return all
 	}
+	if catalog.Patterns(all) > maxLeftoverPatterns || catalog.ValidateScope(all) != nil {
+		// The list can't be stored, so suspect all repositories.
+		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
+	}
+	return all
+}
+
+// leftoverRepositories returns the repositories in which a site reports leftovers.
+func leftoverRepositories(report *treev1.Leftovers) (repositories []string) {
+	// A site lists a limited number of tags. Unlisted has the repositories in which it has more.
+	repositories = append(repositories, report.GetUnlisted()...)
+	for _, tag := range report.GetTags() {
+		repositories = append(repositories, tag.GetRepository())
+	}
+	return repositories
+}
+
+// suspectedLeftovers returns the repositories in which a site may have leftovers that it has not listed yet.
+// These are the repositories that are already stored as leftovers. If the group now subscribes to less, they
+// also include its earlier demand: all repositories to which it subscribed before.
+func suspectedLeftovers(stored, updated *catalogv1.Group) *catalogv1.Scope {
+	if subscribesToLess(stored, updated) {
+		return catalog.Union(stored.GetLeftovers(), stored.GetDemand())
+	}
+	return stored.GetLeftovers()
 }
 
 // subscribesToLess reports whether a group's new demand, or its new value of subscribe.tags, may leave out
@@ -75,8 +88,12 @@ func hasListedLeftovers(site *treev1.SiteHealth, group *catalogv1.Group) bool {
 		return site.GetRevision() > 0
 	}
 
-	// The list is current if the site has made it for no more than the group's present demand (Followed), and
-	// with the present value of subscribe.tags (FilterSum is the hash of that value).
-	coversDemand := report.GetFollowed() != nil && catalog.Covers(group.GetDemand(), report.GetFollowed())
-	return coversDemand && report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
+	// Followed has the repositories to which the site subscribed when it made the list. If the group has given up
+	// any of them since, the list is out of date.
+	followed := report.GetFollowed()
+	if followed == nil || !catalog.Covers(group.GetDemand(), followed) {
+		return false
+	}
+	// FilterSum is the hash of subscribe.tags at that time.
+	return report.GetFilterSum() == tagfilter.Sum(group.GetKeepRule().GetTags())
 }

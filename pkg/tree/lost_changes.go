@@ -125,39 +125,65 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 		requests = append(requests, &treev1.RemindRequest{Access: table})
 	}
 
-	// The two epochs are related if they differ, but have a common history. The group then has either an
-	// ancestor of the parent's epoch, or the epoch of a rival: another restore of the same headquarters.
+	relation, commonRevision := relateEpochs(snap, welcome)
+	// The records of a rival are returned only while the parent's restore is not finished.
+	if relation == ancestorEpoch || (relation == rivalEpoch && welcome.GetRecovering()) {
+		records := lostRecords(snap, commonRevision, welcome)
+		requests = append(requests, n.splitIntoRemindRequests(records)...)
+	}
+
+	if welcome.GetRecovering() {
+		requests = append(requests, &treev1.RemindRequest{Answer: n.finalRemindAnswer(snap, welcome, relation)})
+	}
+	return requests
+}
+
+// epochRelation says how the epoch of this group relates to that of its parent.
+type epochRelation int
+
+const (
+	// sameOrUnrelatedEpoch means that the two epochs are equal, or have no common history.
+	sameOrUnrelatedEpoch epochRelation = iota
+	// ancestorEpoch means that the group's epoch is an ancestor of the parent's.
+	ancestorEpoch
+	// rivalEpoch means that the group's epoch comes from a rival: another restore of the same headquarters.
+	rivalEpoch
+)
+
+// relateEpochs compares this group's epoch with the one in the parent's welcome. For an ancestor or a rival, it
+// also returns the last revision that the two have in common.
+func relateEpochs(snap *catalog.Snapshot, welcome *treev1.Welcome) (_ epochRelation, commonRevision uint64) {
 	own := recovery.HistoryOf(snap)
 	offered := recovery.History{Epoch: welcome.GetPosition().GetEpoch(), Ancestors: welcome.GetAncestors()}
 	commonRevision, haveCommonHistory := offered.CommonRevision(own)
-	related := haveCommonHistory && own.Epoch != offered.Epoch
-	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
-
-	// If this group has a rival's epoch, it returns its records only while the parent's restore is not finished.
-	var records []*catalogv1.Record
-	acceptsRecords := !isRival || welcome.GetRecovering()
-	if related && acceptsRecords {
-		records = lostRecords(snap, commonRevision, welcome)
+	switch {
+	case !haveCommonHistory || own.Epoch == offered.Epoch:
+		return sameOrUnrelatedEpoch, 0
+	case ancestorOf(offered.Ancestors, own.Epoch) != nil:
+		return ancestorEpoch, commonRevision
+	default:
+		return rivalEpoch, commonRevision
 	}
-	requests = append(requests, n.splitIntoRemindRequests(records)...)
+}
 
-	if !welcome.GetRecovering() {
-		return requests
-	}
-
+// finalRemindAnswer returns the answer with which this group ends its calls to a parent whose restore is not
+// finished.
+func (n *Node) finalRemindAnswer(
+	snap *catalog.Snapshot, welcome *treev1.Welcome, relation epochRelation,
+) *treev1.RecoveryAnswer {
 	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, welcome.GetGroup()), Budgets: snap.Budgets()}
 	switch {
-	case isRival:
-		answer.Rival = own.Epoch
-	case related && isRivalTable(table, offered.Ancestors):
+	case relation == rivalEpoch:
+		answer.Rival = recovery.HistoryOf(snap).Epoch
+	case relation == ancestorEpoch && isRivalTable(snap.Access(), welcome.GetAncestors()):
 		// The group has begun to follow a rival, whose access table arrives before its records.
-		answer.Rival = table.GetEpoch()
+		answer.Rival = snap.Access().GetEpoch()
 	}
 	// The succession counts the finished restores that have led to the headquarters that this group follows.
 	if _, newest := n.trust.keysAndNewest(); newest != nil {
 		answer.Succession = newest.Succession
 	}
-	return append(requests, &treev1.RemindRequest{Answer: answer})
+	return answer
 }
 
 // isRivalTable reports whether an access table comes from a restore that is not among the parent's ancestors.
@@ -170,8 +196,9 @@ func isRivalTable(table *catalogv1.Access, ancestors []*catalogv1.Ancestor) bool
 func (n *Node) splitIntoRemindRequests(records []*catalogv1.Record) (requests []*treev1.RemindRequest) {
 	for len(records) > 0 {
 		count := 0
-		fits := n.newMessageSizeCheck(initialSizeDivisor)
-		for count < len(records) && fits(records[count]) {
+		// tryAdd counts a record towards the size of this request, if it still fits. The first one always does.
+		tryAdd := n.newMessageSizeCheck(initialSizeDivisor)
+		for count < len(records) && tryAdd(records[count]) {
 			count++
 		}
 		requests = append(requests, &treev1.RemindRequest{Records: records[:count]})
@@ -180,42 +207,57 @@ func (n *Node) splitIntoRemindRequests(records []*catalogv1.Record) (requests []
 	return requests
 }
 
-// lostRecords returns the records that this group sends to the parent with Remind. savedRevision is the last
+// lostRecords returns the records that this group sends to the parent with Remind. commonRevision is the last
 // revision that the two have in common. The result has, in this order:
-//  1. The purges after savedRevision.
-//  2. Other records after savedRevision. A restored headquarters gets all of them while its restore is not
-//     finished, or until this group has accepted its epoch. Otherwise only those that may prove a purge are sent.
+//  1. The purges after commonRevision.
+//  2. The other records after commonRevision, or only those of them that may prove a purge.
 //  3. Older records that name groups, if an unfinished restore started from an adopted catalog.
-func lostRecords(snap *catalog.Snapshot, savedRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
-	records, hasPurge := purgesAfter(snap, savedRevision)
+func lostRecords(snap *catalog.Snapshot, commonRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
+	records, hasPurge := purgesAfter(snap, commonRevision)
 
-	// Only a restored headquarters sets Trust in its welcome.
-	isUnacceptedSuccessor := welcome.GetTrust() != nil && snap.Accepted() != welcome.GetPosition().GetEpoch()
-	needsAll := welcome.GetRecovering() || isUnacceptedSuccessor
-	for rec := range snap.Since(savedRevision) {
+	needsAll := needsAllLostRecords(snap, welcome)
+	for rec := range snap.Since(commonRevision) {
+		if catalog.IsPurge(rec) {
+			continue // it is in the list already
+		}
 		// A tag that was deleted or has moved may still have a purged image in the backup.
 		hadOtherImage := rec.GetDeleted() || len(rec.GetHistory()) > 0
-		mayHidePurge := hasPurge[rec.GetRepository()] && hadOtherImage
-		isNeeded := needsAll || mayHidePurge
-		if !catalog.IsPurge(rec) && isNeeded {
+		mayProvePurge := hasPurge[rec.GetRepository()] && hadOtherImage
+		if needsAll || mayProvePurge {
 			records = append(records, rec)
 		}
 	}
 
-	// Add the older records that name groups if the restored catalog is adopted, which means that it was
-	// copied from a group below and not from a backup. Such a catalog lacks the names of the other groups in
-	// its staged images.
-	//
-	// A parent that sets Recovering was restored, so it is expected to send at least one ancestor.
-	ancestors := welcome.GetAncestors()
-	if welcome.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
+	// An adopted catalog lacks the names of the other groups in its staged images.
+	if isRestoringAdoptedCatalog(welcome) {
 		for rec := range snap.Records() {
-			if rec.GetRevision() <= savedRevision && lost.NamesGroups(rec) {
+			if rec.GetRevision() <= commonRevision && lost.NamesGroups(rec) {
 				records = append(records, rec)
 			}
 		}
 	}
 	return records
+}
+
+// needsAllLostRecords reports whether the parent gets all lost records. That is so while its restore is not
+// finished. A restored headquarters also gets them until this group has accepted its epoch.
+func needsAllLostRecords(snap *catalog.Snapshot, welcome *treev1.Welcome) bool {
+	if welcome.GetRecovering() {
+		return true
+	}
+	isRestoredHeadquarters := welcome.GetTrust() != nil // no other parent sets Trust
+	return isRestoredHeadquarters && snap.Accepted() != welcome.GetPosition().GetEpoch()
+}
+
+// isRestoringAdoptedCatalog reports whether the parent has an unfinished restore that started from an adopted
+// catalog, which was copied from a group below and not from a backup.
+func isRestoringAdoptedCatalog(welcome *treev1.Welcome) bool {
+	if !welcome.GetRecovering() {
+		return false
+	}
+	// A parent that sets Recovering was restored, so it is expected to send at least one ancestor.
+	ancestors := welcome.GetAncestors()
+	return ancestors[len(ancestors)-1].GetAdopted()
 }
 
 // purgesAfter returns the purges after a revision, with those of pins first. hasPurge has the repositories with
@@ -287,25 +329,7 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		resp:   &treev1.RemindResponse{},
 		keys:   n.trust.newerKeys(req.GetKeys()),
 	}
-	if err := call.takeSettings(ctx); err != nil {
-		return nil, toStatus(err)
-	}
-	if err := call.takeRevocations(ctx); err != nil {
-		return nil, toStatus(err)
-	}
-
-	verified := call.verifiedRecords()
-	if err := call.takePurges(ctx, verified); err != nil {
-		return nil, toStatus(err)
-	}
-	if err := call.holdRepositories(ctx); err != nil {
-		return nil, toStatus(err)
-	}
-
-	snap := n.Catalog()
-	if recovery.IsPending(snap.Recovery()) {
-		l.answersFor(snap).add(snap, req, verified)
-	} else if err := call.takeLateRecords(ctx, verified); err != nil {
+	if err := call.takeLostChanges(ctx); err != nil {
 		return nil, toStatus(err)
 	}
 
@@ -324,6 +348,32 @@ type remindCall struct {
 	resp   *treev1.RemindResponse
 	// keys are the signing keys with which the request is verified.
 	keys *trust.Document
+}
+
+// takeLostChanges handles each kind of lost change in the request.
+func (r *remindCall) takeLostChanges(ctx context.Context) error {
+	if err := r.takeSettings(ctx); err != nil {
+		return err
+	}
+	if err := r.takeRevocations(ctx); err != nil {
+		return err
+	}
+
+	verified := r.verifiedRecords()
+	if err := r.takePurges(ctx, verified); err != nil {
+		return err
+	}
+	if err := r.holdRepositories(ctx); err != nil {
+		return err
+	}
+
+	snap := r.leader.node.Catalog()
+	if recovery.IsPending(snap.Recovery()) {
+		// Collect the records until the restore is finished.
+		r.leader.answersFor(snap).add(snap, r.req, verified)
+		return nil
+	}
+	return r.takeLateRecords(ctx, verified)
 }
 
 // verifiedRecords returns the records of the request whose signature is valid for the child.
@@ -372,7 +422,10 @@ func (r *remindCall) verifyRecord(rec *catalogv1.Record) error {
 // nothing unless a finished restore has led to this catalog.
 func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
-	if len(verified) == 0 || successionOf(n.Catalog()) == 0 {
+	if len(verified) == 0 {
+		return nil
+	}
+	if finishedRestores := successionOf(n.Catalog()); finishedRestores == 0 {
 		return nil
 	}
 
@@ -472,28 +525,28 @@ func (r *remindCall) logSkipped(what string, err error) {
 }
 
 // lostPurge returns the change that repeats a lost purge, and the author of the purge. rec is a verified
-// record from a child, and snap is the restored catalog. rec proves a purge in three cases:
-//  1. rec is itself a purged pin.
-//  2. rec purges an image that the tag still has in snap.
-//  3. The tag still has an image in snap whose pin is purged, and rec no longer has that image.
-//
-// The result is nil in all other cases, and if snap has a later decision or the purge itself.
+// record from a child, and snap is the restored catalog. The result is nil if rec proves no purge, and if snap has
+// a later decision or the purge itself.
 func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
 	backupPosition := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
-	restoredRecord, _ := snap.Get(catalog.RefOf(rec))
 	if backupPosition == nil || rec.GetRevision() <= backupPosition.GetRevision() {
 		return nil, "" // the record is not a lost change
 	}
-	// Keep the restored record if it has changed since the restore, which is a later decision, or if it is a
-	// purge already.
-	if restoredRecord.GetRevision() > backupPosition.GetRevision() || catalog.IsPurge(restoredRecord) {
+
+	restored, _ := snap.Get(catalog.RefOf(rec))
+	hasChangedSinceRestore := restored.GetRevision() > backupPosition.GetRevision()
+	if hasChangedSinceRestore || catalog.IsPurge(restored) {
+		return nil, ""
+	}
+	proof := proofOfPurge(snap, restored, rec)
+	if proof == nil {
 		return nil, ""
 	}
 
 	purge := &catalogv1.Unpublish{
 		Repository: rec.GetRepository(),
 		Tag:        rec.GetTag(),
-		Expect:     restoredRecord.GetRevision(),
+		Expect:     restored.GetRevision(),
 		Purge:      true,
 		Target:     rec.GetTarget(),
 		Decided:    lost.ChangeOf(rec),
@@ -501,31 +554,36 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 	// Decided is the revision and time at which the purge was first made. The record may be newer than the
 	// purge, if a corrected image was pushed afterwards. So the purge is dated one revision before the record.
 	purge.Decided.Revision--
+	return purge, proof.GetPublishedBy()
+}
 
-	// Case 1: the purged pin needs no further proof.
-	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
-		return purge, rec.GetPublishedBy()
+// proofOfPurge returns the record which proves that a ref must be purged in the restored catalog snap, or nil if
+// there is none. restored is the ref's record in snap, and may be nil. returned is its record from a child.
+func proofOfPurge(snap *catalog.Snapshot, restored, returned *catalogv1.Record) *catalogv1.Record {
+	isPurgedPin := catalog.Purges(returned, catalog.PinnedDigest(returned.GetTag()))
+	if isPurgedPin {
+		return returned
 	}
-	if restoredRecord == nil {
-		return nil, ""
+	if restored == nil {
+		return nil
 	}
 
-	// Cases 2 and 3: purge the tag only if its image in the backup is a purged one. The backup may have
-	// another image under the tag, which has not leaked.
-	for _, image := range catalog.Content(restoredRecord) {
+	// A tag is purged only if its image in the backup is a purged one. The backup may have another image under
+	// the tag, which has not leaked.
+	for _, image := range catalog.Content(restored) {
 		digest := image.Descriptor.GetDigest()
-		if catalog.Purges(rec, digest) {
-			return purge, rec.GetPublishedBy()
+		if catalog.Purges(returned, digest) {
+			return returned
 		}
 
-		// Case 3: the image was purged through its pin.
-		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
+		// The image may have been purged through its pin. That counts if the child's tag no longer has the image.
+		pin, _ := snap.Get(catalog.PinRef(returned.GetRepository(), digest))
 		hasDigest := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
-		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(rec), hasDigest) {
-			return purge, pin.GetPublishedBy()
+		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(returned), hasDigest) {
+			return pin
 		}
 	}
-	return nil, ""
+	return nil
 }
 
 // purgedImage returns the image of a record as REPOSITORY@DIGEST, if the record is the purge of a pin and the
