@@ -48,9 +48,12 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 	}
 
 	snap := n.Catalog()
-	existing, err := leader.checkAddition(snap, servers, site, addr)
-	if existing != nil || err != nil {
-		return existing, err // if the site is a member already, the call succeeds without a change
+	members := leader.currentMembers(snap, servers)
+	if existing := members[site]; existing != nil && existing.RaftAddress == addr {
+		return existing, nil // the call is a repetition
+	}
+	if err := leader.checkAddition(snap, members, site, addr); err != nil {
+		return nil, err
 	}
 
 	m := &catalogv1.Member{Site: site, RaftAddress: addr}
@@ -61,39 +64,33 @@ func (n *Node) AddMember(ctx context.Context, actor, site, addr string) (*catalo
 	return m, nil
 }
 
-// checkAddition checks whether a site may be added with a raft address. If the site already is a member at
-// that address, it returns the member. If the site can't be added, it returns an error. Otherwise both results
-// are nil.
+// checkAddition returns an error if a site can't be added to the current members with a raft address.
 func (l *leadership) checkAddition(
-	snap *catalog.Snapshot, servers []raft.Server, site, addr string,
-) (existing *catalogv1.Member, err error) {
-	members := l.currentMembers(snap, servers)
+	snap *catalog.Snapshot, members map[string]*catalogv1.Member, site, addr string,
+) error {
 	if m := members[site]; m != nil {
-		if m.RaftAddress == addr {
-			return m, nil
-		}
-		return nil, refused("site %s is a member of %s at %s. If its agent moved, start it with its new "+
+		return refused("site %s is a member of %s at %s. If its agent moved, start it with its new "+
 			"raft.advertise; if it never joined, remove it first",
 			site, l.node.cfg.Group, m.RaftAddress)
 	}
 
 	for name, m := range members {
 		if m.RaftAddress == addr {
-			return nil, refused("raft address %s is that of site %s", addr, name)
+			return refused("raft address %s is that of site %s", addr, name)
 		}
 	}
 	for g := range snap.Groups() {
 		for _, s := range g.Sites {
 			if s.Site == site {
-				return nil, refused("site %s already exists in group %s, and names are unique", site, g.Path)
+				return refused("site %s already exists in group %s, and names are unique", site, g.Path)
 			}
 		}
 	}
 	if len(members) >= MaxMembers {
-		return nil, refused("group %s has %d members, which is the maximum: remove one first", l.node.cfg.Group,
+		return refused("group %s has %d members, which is the maximum: remove one first", l.node.cfg.Group,
 			len(members))
 	}
-	return nil, nil
+	return nil
 }
 
 // currentMembers merges the catalog's members and raft's servers into one list, by site.
@@ -143,11 +140,11 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	}
 
 	entry := n.Catalog().Member(site)
-	serverIndex := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
-	if serverIndex < 0 && entry == nil {
+	server, hasJoined := firstServerOf(servers, site)
+	if !hasJoined && entry == nil {
 		return notMember(site, n.cfg.Group)
 	}
-	if serverIndex >= 0 {
+	if hasJoined {
 		if err := leader.checkRemoval(ctx, servers, site); err != nil {
 			return err
 		}
@@ -160,20 +157,10 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	}
 
 	if !entry.GetRemoved() {
-		removed := &catalogv1.Member{
-			Site:          site,
-			RaftAddress:   entry.GetRaftAddress(),
-			FabricAddress: entry.GetFabricAddress(),
-			RegistryType:  entry.GetRegistryType(),
-			Removed:       true,
-		}
-		// Keep Shared, the name of the storage that the site's registry shares with others. The records that
-		// the site has published came from that storage.
-		removed.Shared = entry.GetShared()
-		removed.RemovedAt = timestamppb.New(n.cfg.Env.Now())
-		if serverIndex >= 0 {
-			_, removed.Incarnation = splitID(servers[serverIndex].ID)
-			removed.RaftAddress = string(servers[serverIndex].Address)
+		removed := n.removalMark(site, entry)
+		if hasJoined {
+			_, removed.Incarnation = splitID(server.ID)
+			removed.RaftAddress = string(server.Address)
 		}
 
 		// The mark in the catalog comes before the change in raft. From now on no leader adds the site again,
@@ -187,16 +174,44 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	return leader.removeServers(site)
 }
 
+// firstServerOf returns the first of the servers that belongs to a site, and reports whether there is one.
+func firstServerOf(servers []raft.Server, site string) (raft.Server, bool) {
+	for _, s := range servers {
+		if isServerOf(s, site) {
+			return s, true
+		}
+	}
+	return raft.Server{}, false
+}
+
+// removalMark returns the entry for the catalog that marks a site as removed. entry is the site's current entry,
+// and may be nil.
+func (n *Node) removalMark(site string, entry *catalogv1.Member) *catalogv1.Member {
+	return &catalogv1.Member{
+		Site:          site,
+		RaftAddress:   entry.GetRaftAddress(),
+		FabricAddress: entry.GetFabricAddress(),
+		RegistryType:  entry.GetRegistryType(),
+		Removed:       true,
+		RemovedAt:     timestamppb.New(n.cfg.Env.Now()),
+		// Shared names the storage that the site's registry shares with others. It is kept, because the records
+		// that the site has published came from that storage.
+		Shared: entry.GetShared(),
+	}
+}
+
 // checkRemoval returns an error if the group could not commit changes without a site. That is so if no other
 // voter would be left, or if the site is a voter and no majority of the other voters answers.
 func (l *leadership) checkRemoval(ctx context.Context, servers []raft.Server, site string) error {
 	var otherVoters []raft.Server
 	isVoter := false
 	for _, s := range servers {
-		switch {
-		case isServerOf(s, site):
-			isVoter = isVoter || s.Suffrage == raft.Voter
-		case s.Suffrage == raft.Voter:
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		if isServerOf(s, site) {
+			isVoter = true
+		} else {
 			otherVoters = append(otherVoters, s)
 		}
 	}
@@ -229,16 +244,15 @@ func (l *leadership) removeServers(site string) error {
 		if err := future.Error(); err != nil {
 			return l.raftError(err)
 		}
-		servers := future.Configuration().Servers
-		i := slices.IndexFunc(servers, func(s raft.Server) bool { return isServerOf(s, site) })
-		if i < 0 {
+		server, found := firstServerOf(future.Configuration().Servers, site)
+		if !found {
 			break
 		}
 
-		if err := l.raft.RemoveServer(servers[i].ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
-			return fmt.Errorf("removing server %s: %w", servers[i].ID, l.raftError(err))
+		if err := l.raft.RemoveServer(server.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
+			return fmt.Errorf("removing server %s: %w", server.ID, l.raftError(err))
 		}
-		l.node.log.Info("removed a server from the group", "member", site, "server", string(servers[i].ID))
+		l.node.log.Info("removed a server from the group", "member", site, "server", string(server.ID))
 	}
 
 	l.mu.Lock()

@@ -52,10 +52,12 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 		return err
 	}
 
-	// Below feature.Recovery, the next leader may be an older agent, which would give the standby a vote.
+	// A standby is a member that gets the log, but never a vote. While the group's feature level is below
+	// feature.Recovery, the next leader may be an older agent, which would give it one.
 	if member.GetStandby() && n.Catalog().Level() < feature.Recovery {
-		why, _ := sentence.Fields(sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
-			member.GetSite(), n.cfg.Group))
+		translatable := sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
+			member.GetSite(), n.cfg.Group)
+		why, _ := sentence.Fields(translatable) // the error has only the plain text
 		return refused("%s", why)
 	}
 
@@ -141,23 +143,14 @@ func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 	id := serverID(member.Site, member.Incarnation)
 	addr := raft.ServerAddress(member.RaftAddress)
 	for _, server := range future.Configuration().Servers {
-		site, incarnation := splitID(server.ID)
+		site, _ := splitID(server.ID)
 		switch {
 		case server.ID == id:
 			// The server is a member already. If its address has changed, locateMembers finds it.
 			return nil
 		case site == member.Site:
-			// Only a server that is gone for good may be replaced: two agents with the same name must not
-			// replace each other in turn.
-			answer, err := l.node.identifyAt(l.ctx, l.node.addressOf(server), site)
-			if err == nil && answer.GetIncarnation() == incarnation {
-				return fmt.Errorf("site %s is up at %s with another data directory (incarnation %s): two "+
-					"agents have this name", site, server.Address, incarnation)
-			}
-
-			l.node.log.Info("replacing a member that lost its data", "member", site, "incarnation", member.Incarnation)
-			if err := l.raft.RemoveServer(server.ID, future.Index(), l.node.cfg.Timeouts.Call).Error(); err != nil {
-				return fmt.Errorf("removing server %s: %w", server.ID, err)
+			if err := l.removeReplacedServer(server, member, future.Index()); err != nil {
+				return err
 			}
 			return l.addServerLocked(member) // start again with the configuration that lacks the old server
 		case server.Address == addr:
@@ -170,6 +163,26 @@ func (l *leadership) addServerLocked(member *catalogv1.Member) error {
 	}
 	l.node.log.Info("added a server to the group, without a vote until it has caught up", "member", member.Site,
 		"server", string(id))
+	return nil
+}
+
+// removeReplacedServer removes the old server of a site whose agent now joins with another data directory.
+// configIndex is the log index of the raft configuration that has the old server.
+func (l *leadership) removeReplacedServer(old raft.Server, joining *catalogv1.Member, configIndex uint64) error {
+	// Only a server that is gone for good may be replaced: two agents with the same name must not replace each
+	// other in turn.
+	site, oldIncarnation := splitID(old.ID)
+	answer, err := l.node.identifyAt(l.ctx, l.node.addressOf(old), site)
+	isStillUp := err == nil && answer.GetIncarnation() == oldIncarnation
+	if isStillUp {
+		return fmt.Errorf("site %s is up at %s with another data directory (incarnation %s): two "+
+			"agents have this name", site, old.Address, oldIncarnation)
+	}
+
+	l.node.log.Info("replacing a member that lost its data", "member", site, "incarnation", joining.Incarnation)
+	if err := l.raft.RemoveServer(old.ID, configIndex, l.node.cfg.Timeouts.Call).Error(); err != nil {
+		return fmt.Errorf("removing server %s: %w", old.ID, err)
+	}
 	return nil
 }
 
@@ -206,7 +219,7 @@ func minVoterIndex(leaderIndex uint64) uint64 {
 }
 
 // hasLogUpTo reports whether a server answers, and has the raft log up to index. It returns false for a
-// standby.
+// standby, which must never get a vote.
 func (l *leadership) hasLogUpTo(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
 	answer, err := l.node.identifyAt(ctx, l.node.addressOf(s), site)

@@ -49,10 +49,8 @@ type claim struct {
 //   - an error for a newcomer while this leader has contact with the group through another site
 func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err error) {
 	g, _ := l.node.Catalog().Group(group)
-	// away is set if this leader has no contact with the group.
-	_, away := l.awaySince(group)
-	// former are the sites that the group had before the catalog replaced all of them at once, or nil.
-	former := l.node.fsm.formerSites(group)
+	_, isGroupAway := l.awaySince(group)
+	formerSites := l.node.fsm.formerSites(group)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,54 +64,72 @@ func (l *leadership) recognizeSite(group, site string) (mayRepresent bool, err e
 
 	c := l.claims[group]
 	if c == nil {
-		c = &claim{}
-		// Claims last for one term. An earlier leader may have accepted a newcomer, whose report has replaced the
-		// sites in the catalog. Any of those sites can stand for that newcomer, since they all count as known.
-		if former != nil {
-			c.acceptedNewcomer = catalogSites[0]
-			c.originalSites = former
-		}
+		c = newClaim(catalogSites, formerSites)
 		l.claims[group] = c
 	}
-	if c.acceptedNewcomer == "" && slices.Equal(c.originalSites, catalogSites) {
-		// An original site has returned, and its report has reached the catalog. So the catalog's list is
-		// right again.
+	// After the return of an original site, the claim needs its own list only until the catalog has the same.
+	if c.hasOriginalReturned() && slices.Equal(c.originalSites, catalogSites) {
 		c.originalSites = nil
 	}
 
-	attached := l.children[group]
-	switch {
-	case c.isKnownSite(site, catalogSites):
-		c.waitingSince = time.Time{}
+	if c.isKnownSite(site, catalogSites) {
+		c.endWait()
 		// An original site that returns takes the place of the accepted newcomer.
 		if site != c.acceptedNewcomer && slices.Contains(c.originalSites, site) {
 			c.acceptedNewcomer = ""
 		}
 		return true, nil
-	case attached != nil && attached.known:
-		// The site is a newcomer, and a known site has an open stream.
-		c.waitingSince = time.Time{}
-		return false, refuseNewcomer(group, site, attached.site)
-	case !away:
-		// The site is a newcomer, and this leader still has contact with the group.
-		c.waitingSince = time.Time{}
-		return false, refuseNewcomer(group, site, "another site")
-	case c.waitingSince.IsZero():
-		// The site is the first newcomer since the known sites went away, so the wait begins.
-		c.waitingSince = time.Now()
 	}
 
-	// The site is a newcomer, and all known sites are away. Accept it if that has lasted long enough.
-	if time.Since(c.waitingSince) < l.node.cfg.Timeouts.Newcomer {
-		return false, nil
+	// The site is a newcomer. It is refused while a known site has an open stream, or while this leader has any
+	// other contact with the group.
+	if attached := l.children[group]; attached != nil && attached.known {
+		c.endWait()
+		return false, refuseNewcomer(group, site, attached.site)
 	}
-	c.waitingSince = time.Time{}
-	c.acceptedNewcomer = site
+	if !isGroupAway {
+		c.endWait()
+		return false, refuseNewcomer(group, site, "another site")
+	}
+	return c.acceptAfterWait(site, catalogSites, l.node.cfg.Timeouts.Newcomer), nil
+}
+
+// newClaim returns the first claim of a term for a group. formerSites are the sites that the group had before the
+// catalog replaced all of them at once, or nil.
+func newClaim(catalogSites, formerSites []string) *claim {
+	if formerSites == nil {
+		return &claim{}
+	}
+	// An earlier leader has accepted a newcomer, whose report has replaced the sites in the catalog. Any of those
+	// sites can stand for that newcomer, since they all count as known.
+	return &claim{acceptedNewcomer: catalogSites[0], originalSites: formerSites}
+}
+
+// acceptAfterWait is called for a newcomer while all known sites are away. The first such call starts the wait.
+// Once the wait is over, it accepts the newcomer and returns true.
+func (c *claim) acceptAfterWait(newcomer string, catalogSites []string, wait time.Duration) (accepted bool) {
+	if c.waitingSince.IsZero() {
+		c.waitingSince = time.Now()
+	}
+	if time.Since(c.waitingSince) < wait {
+		return false
+	}
+
+	c.endWait()
+	c.acceptedNewcomer = newcomer
+	// If an earlier newcomer was accepted, the original sites stay those from before it.
 	if c.originalSites == nil {
 		c.originalSites = catalogSites
 	}
-	return true, nil
+	return true
 }
+
+// endWait records that no newcomer is waiting.
+func (c *claim) endWait() { c.waitingSince = time.Time{} }
+
+// hasOriginalReturned reports whether an original site has taken the group back from a newcomer, while the catalog
+// may still have the newcomer's sites. This is the last row of the table above.
+func (c *claim) hasOriginalReturned() bool { return c.acceptedNewcomer == "" && c.originalSites != nil }
 
 // isKnownSite reports whether a site may represent the group. catalogSites has the group's sites in the
 // catalog.
@@ -121,16 +137,12 @@ func (c *claim) isKnownSite(site string, catalogSites []string) bool {
 	if c.originalSites == nil {
 		return slices.Contains(catalogSites, site)
 	}
-
-	if slices.Contains(c.originalSites, site) {
-		return true
-	}
-	if c.acceptedNewcomer == "" {
-		return false
+	if c.hasOriginalReturned() {
+		return slices.Contains(c.originalSites, site)
 	}
 
-	// While a newcomer is accepted, both it and the sites that it has reported to the catalog count as known.
-	return site == c.acceptedNewcomer || slices.Contains(catalogSites, site)
+	// While a newcomer is accepted, both it and the sites that it has reported to the catalog count as known too.
+	return slices.Contains(c.originalSites, site) || site == c.acceptedNewcomer || slices.Contains(catalogSites, site)
 }
 
 // noteReportedSites copies the sites in a child's health update to the claim's originalSites. It does so only
@@ -141,9 +153,12 @@ func (l *leadership) noteReportedSites(c *child, update *treev1.HealthUpdate) {
 	defer l.mu.Unlock()
 
 	claim := l.claims[c.group]
-	originalHasReturned := claim != nil && claim.acceptedNewcomer == "" && claim.originalSites != nil
-	representsGroup := c.known && l.children[c.group] == c
-	if !originalHasReturned || !representsGroup {
+	if claim == nil || !claim.hasOriginalReturned() {
+		return
+	}
+	// Only the group's newest stream counts, and only if it comes from a known site.
+	isNewestStream := l.children[c.group] == c
+	if !isNewestStream || !c.known {
 		return
 	}
 
