@@ -14,7 +14,7 @@ import (
 )
 
 // A registry of headquarters may have changes that the catalog lacks. This file sums them up in a
-// treev1.Unpublished message, so that other sites can explain why they do not have a tag. The message has:
+// treev1.Unpublished message, which the leader sends to its members and to the groups below. The message has:
 //
 //   - Refs: the unpublished refs, followed by the drifted refs.
 //   - Total: the number of unpublished refs, including those that did not fit. Drifted refs do not count.
