@@ -78,7 +78,7 @@ func (n *Node) ForgetGroup(ctx context.Context, actor, group string) error {
 		return err
 	}
 
-	// One proposal may have only a limited number of changes, so a large subtree takes several.
+	// A large subtree is split over several proposals, each no larger than one batch for the raft log.
 	groups := n.Subtree(group)
 	for batch := range slices.Chunk(groups, maxBatchChanges) {
 		var changes []*catalogv1.Change

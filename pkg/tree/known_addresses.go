@@ -19,8 +19,7 @@ import (
 // The leader learns the addresses from its parent, and passes them to the other members in the roster, its
 // description of the group. The parent reports the fabric addresses that its members advertise for calls from
 // other agents. A route is the address at which this group really reaches such a member, for example through a
-// forwarded port. A fallback parent is the parent's parent, to which the group attaches while its parent can't be
-// reached.
+// forwarded port. A fallback parent is a group higher up, to which the group attaches while its parent is down.
 
 // openKnownAddresses opens this site's file of known addresses.
 func openKnownAddresses(cfg *Config) *known.Book {
