@@ -36,8 +36,9 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 	// The parent's epoch also counts as foreign if it is this group's own epoch, but with different changes.
 	// Accepting the epoch can't help in that case.
 	ownPosition := snap.Position()
-	parent, offered := l.attach.parentAndForeignEpoch()
-	if epoch == ownPosition.GetEpoch() && offered == epoch {
+	parent, foreignEpoch := l.attach.parentAndForeignEpoch()
+	hasOwnEpochDiverged := foreignEpoch == ownPosition.GetEpoch()
+	if hasOwnEpochDiverged && epoch == foreignEpoch {
 		problem, fix := n.describeForeignEpoch(parent, epoch)
 		return "", nil, refused("%s; %s", problem, fix)
 	}
@@ -73,25 +74,36 @@ func (l *leadership) epochToAccept(snap *catalog.Snapshot) (string, error) {
 // acceptIfEmpty accepts the parent's foreign epoch without an operator, if this group has no records and thus
 // nothing to lose. That happens when headquarters was created again before it had published anything.
 func (a *attachClient) acceptIfEmpty(ctx context.Context, welcome *treev1.Welcome) {
-	epoch := welcome.GetPosition().GetEpoch()
-	snap := a.leader.node.Catalog()
-	if !welcome.GetForeignEpoch() || welcome.GetRecovering() || snap.Len() > 0 {
-		return
-	}
-	if epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
-		return
-	}
-
-	// If the parent's epoch does not descend from that of the access table, accepting it would lose this group's
-	// revocations of certificates. Keep them: headquarters may yet be restored from a backup, and then needs them
-	// back from this group.
-	table := snap.Access()
-	if len(table.GetRevocations()) > 0 && ancestorOf(welcome.GetAncestors(), table.GetEpoch()) == nil {
+	node := a.leader.node
+	if !mayAcceptWithoutOperator(node.Catalog(), welcome) {
 		return
 	}
 
 	// After a failure, the next stream tries again.
-	if _, _, err := a.leader.node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
-		a.leader.node.log.Warn("the parent's new catalog was not accepted", "error", err)
+	epoch := welcome.GetPosition().GetEpoch()
+	if _, _, err := node.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
+		node.log.Warn("the parent's new catalog was not accepted", "error", err)
 	}
+}
+
+// mayAcceptWithoutOperator reports whether the parent's welcome offers a foreign epoch that a group with the
+// catalog snap can accept without a loss.
+func mayAcceptWithoutOperator(snap *catalog.Snapshot, welcome *treev1.Welcome) bool {
+	epoch := welcome.GetPosition().GetEpoch()
+	switch {
+	case !welcome.GetForeignEpoch():
+		return false
+	case welcome.GetRecovering():
+		return false // the parent is still being restored from a backup
+	case snap.Len() > 0:
+		return false // the group has records to lose
+	case epoch == snap.Position().GetEpoch(), epoch == snap.Accepted():
+		return false // accepting would change nothing
+	}
+
+	// The group's revocations of certificates are lost unless the parent's epoch descends from the epoch of their
+	// access table. Keep them: headquarters may yet be restored from a backup, and then needs them back.
+	table := snap.Access()
+	parentContinuesTable := ancestorOf(welcome.GetAncestors(), table.GetEpoch()) != nil
+	return len(table.GetRevocations()) == 0 || parentContinuesTable
 }

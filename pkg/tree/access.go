@@ -24,24 +24,14 @@ import (
 // changedAccess returns the access table for the next heartbeat, and records it as sent. It returns nil if the
 // child already has that table, or if no table may be sent now.
 func (s *childSender) changedAccess() *catalogv1.Access {
-	node := s.leader.node
-	snap := node.Catalog()
+	snap := s.leader.node.Catalog()
 	if s.leader.activeRestores.Load() > 0 || recovery.IsPending(snap.Recovery()) {
 		// No table is sent during a restore. The table from the backup is written last, and a child may still
 		// return a newer table.
 		return nil
 	}
 
-	table := s.narrowAccess(s.leader.tableToPassOn(snap))
-	if node.cfg.isHeadquarters() {
-		table = accessWithEpoch(table, snap.Position().GetEpoch())
-	}
-	table = accessWithoutLocalFields(table)
-
-	if node.cfg.isHeadquarters() {
-		table = node.trust.signAccess(table, node.Catalog())
-	}
-
+	table := s.accessForChild(snap)
 	if table == nil {
 		return nil
 	}
@@ -50,6 +40,20 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 	}
 	s.sentAccess = table
 	return table
+}
+
+// accessForChild returns the access table in the form in which the child gets it, or nil if there is none to pass
+// on. Only headquarters sets the epoch and signs.
+func (s *childSender) accessForChild(snap *catalog.Snapshot) *catalogv1.Access {
+	node := s.leader.node
+	table := s.narrowAccess(s.leader.tableToPassOn(snap))
+	if !node.cfg.isHeadquarters() {
+		return accessWithoutLocalFields(table)
+	}
+
+	table = accessWithEpoch(table, snap.Position().GetEpoch())
+	table = accessWithoutLocalFields(table)
+	return node.trust.signAccess(table, node.Catalog())
 }
 
 // accessWithEpoch returns the table with the given epoch, which is the current epoch of headquarters. It does
@@ -113,56 +117,70 @@ func (s *childSender) checkGrants() error {
 func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome, received *catalogv1.Access) error {
 	node := a.leader.node
 	snap := node.Catalog()
+	stored := snap.Access()
 
 	a.mu.Lock()
 	a.offered.access = received
-	// After a restore, this group returns its revocations to headquarters. Headquarters answers with the first
-	// version of its table that includes them (offered.accessVersion). A lower version is outdated.
-	isOutdated := received.GetEpoch() == welcome.GetPosition().GetEpoch() &&
-		received.GetVersion() < a.offered.accessVersion
+	versionWithRevocations := a.offered.accessVersion
 	a.mu.Unlock()
-
-	// Keep the stored table for now if the received table is from another epoch and may lack revocations. It
-	// may lack them in three cases:
-	//
-	//   - The parent's epoch is foreign: it does not continue this group's catalog.
-	//   - The parent's epoch is empty: the parent has no catalog. A new headquarters has no revocations until it is
-	//     restored.
-	//   - The table is outdated. A restored headquarters lacks the revocations that are newer than its backup, until its
-	//     children have returned them (see service.Remind).
-	isFromOtherEpoch := snap.Access() != nil && received.GetEpoch() != snap.Access().GetEpoch()
-	mayLackRevocations := welcome.GetForeignEpoch() || welcome.GetPosition().GetEpoch() == "" || isOutdated
-	if isFromOtherEpoch && mayLackRevocations {
-		return nil
-	}
 
 	if received == nil || snap.Level() < feature.Access {
 		return nil
 	}
-	stored := snap.Access()
-
-	// A table of the same version is also an update if settings were merged into only one of the two, or if it
-	// adds a valid signature.
-	isUpdate := catalog.NewerAccess(received, stored) ||
-		differsInOrigins(received, stored) ||
-		node.trust.addsValidSignature(received, stored)
-	if !isUpdate {
+	// A table from another epoch must not undo the revocations in the stored table.
+	isFromOtherEpoch := stored != nil && received.GetEpoch() != stored.GetEpoch()
+	if isFromOtherEpoch && mayLackRevocations(received, welcome, versionWithRevocations) {
 		return nil
 	}
-
-	if err := node.trust.checkReceivedAccess(received, snap.Access()); err != nil {
+	if !node.isAccessUpdate(received, stored) {
+		return nil
+	}
+	if err := node.trust.checkReceivedAccess(received, stored); err != nil {
 		node.trust.logRefusedAccess(node.log, err)
 		return nil
 	}
 
-	received = keepNewerSettings(snap, received, welcome.GetAncestors())
+	// After a restore of headquarters, the group keeps its settings that are newer than the backup.
+	next := keepNewerSettings(snap, received, welcome.GetAncestors())
 	// An older parent sends all hashes of pull accounts that it has, so they are narrowed here too.
-	received = pull.Narrow(received, node.cfg.Group)
-	if proto.Equal(received, snap.Access()) {
+	next = pull.Narrow(next, node.cfg.Group)
+	if proto.Equal(next, stored) {
 		return nil
 	}
+	if err := a.commitAccess(ctx, next); err != nil {
+		return err
+	}
 
-	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: received}}}
+	// The table also carries the settings that headquarters has for this group.
+	return a.applyHeadquartersSettings(ctx, snap)
+}
+
+// mayLackRevocations reports whether the parent's table may lack revocations that this group has.
+//
+// A restored headquarters lacks the revocations that are newer than its backup, until this group has returned them
+// (see service.Remind). versionWithRevocations is the first version of its table that includes them.
+func mayLackRevocations(received *catalogv1.Access, welcome *treev1.Welcome, versionWithRevocations uint64) bool {
+	if welcome.GetForeignEpoch() {
+		return true // the parent's catalog does not continue this group's catalog
+	}
+	parentEpoch := welcome.GetPosition().GetEpoch()
+	if parentEpoch == "" {
+		return true // the parent has no catalog, like a new headquarters that is not restored yet
+	}
+	return received.GetEpoch() == parentEpoch && received.GetVersion() < versionWithRevocations
+}
+
+// isAccessUpdate reports whether the received table should replace the stored one. A table of the same version does
+// so if settings were merged into only one of the two (their origins differ), or if it adds a valid signature.
+func (n *Node) isAccessUpdate(received, stored *catalogv1.Access) bool {
+	return catalog.NewerAccess(received, stored) ||
+		differsInOrigins(received, stored) ||
+		n.trust.addsValidSignature(received, stored)
+}
+
+// commitAccess commits an access table to the group's catalog.
+func (a *attachClient) commitAccess(ctx context.Context, table *catalogv1.Access) error {
+	change := &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}}
 	results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{change})
 	if err != nil {
 		return fmt.Errorf("storing who may do what: %w", err)
@@ -170,7 +188,5 @@ func (a *attachClient) storeAccess(ctx context.Context, welcome *treev1.Welcome,
 	if err := results[0].Err; err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return fmt.Errorf("%w: the access table that the parent reported: %w", ErrRefused, err)
 	}
-
-	// The table also carries the settings that headquarters has for this group.
-	return a.applyHeadquartersSettings(ctx, snap)
+	return nil
 }

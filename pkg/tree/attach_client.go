@@ -41,6 +41,7 @@ import (
 //   - The demand is the repositories that this group and the groups below it subscribe to.
 //   - A partial catalog has only the records of the tags that the group keeps.
 //   - In a resync, the parent sends the records of the demand, and not only the latest changes.
+//   - A fallback parent is a group further up, to which the child attaches while its parent does not answer.
 
 // These constants limit what a child accepts from a parent.
 const (
@@ -60,91 +61,118 @@ type attachClientStream = grpc.BidiStreamingClient[treev1.AttachRequest, treev1.
 // run keeps the group attached to a parent until the leader's term ends. Whenever a stream ends or an attempt
 // fails, it pauses and tries again.
 func (a *attachClient) run() {
-	cfg := &a.leader.node.cfg
+	node := a.leader.node
 	ctx := a.leader.ctx
 	defer a.update(func() {
 		a.group = ""
 		a.foreignEpoch = ""
 	})
 
-	// Each kind of failure has its own backoff: the parents refuse this group, or they do not answer, or they
-	// replace its stream.
-	refusedBackoff := a.leader.node.backoff(cfg.Timeouts.Backoff)
-	awayBackoff := a.leader.node.backoff(cfg.Timeouts.Away)
-	// At an older parent, the leaders of two groups with the same path replace each other's stream again and
-	// again. This backoff slows them down.
-	replacedBackoff := a.leader.node.backoff(cfg.Timeouts.Backoff)
-
-	// lastLogged is the error in the last log line.
-	lastLogged := ""
-	// unreachableSince is when the attempts to reach a parent began to fail.
-	var unreachableSince time.Time
-
-	a.answerTimeout = cfg.Timeouts.Call
+	backoffs := attachBackoffs{
+		refused:  node.backoff(node.cfg.Timeouts.Backoff),
+		away:     node.backoff(node.cfg.Timeouts.Away),
+		replaced: node.backoff(node.cfg.Timeouts.Backoff),
+	}
+	a.answerTimeout = node.cfg.Timeouts.Call
 	a.awaitLevel()
 
-	// A prober finds out which of its addresses answer, and then calls attachToAny.
-	parents := a.newProber(ctx, known.Parent)
-	fallbacks := a.newProber(ctx, known.Fallback)
-	defer parents.stop()
-	defer fallbacks.stop()
+	search := parentSearch{node: node, parents: a.newProber(ctx, known.Parent), fallbacks: a.newProber(ctx, known.Fallback)}
+	defer search.parents.stop()
+	defer search.fallbacks.stop()
 
-	firstIndex := 0 // the index of the address to try first
+	lastLogged := "" // the error in the last log line
 	for ctx.Err() == nil {
-		attempt := parents.attach(firstIndex)
-		firstIndex = attempt.next
-		if attempt.attached {
-			unreachableSince = time.Time{}
-		} else if unreachableSince.IsZero() {
-			unreachableSince = time.Now()
-		}
-
-		needsFallback := !attempt.attached &&
-			len(a.leader.node.fallbackParents()) > 0 &&
-			time.Since(unreachableSince) >= cfg.Timeouts.Fallback
-		if needsFallback && ctx.Err() == nil {
-			attempt = fallbacks.attach(0 /* first index */)
-		}
-		err := attempt.err
+		// An attempt returns only when it has failed or its stream has ended, so it always has an error.
+		attempt := search.attach(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 
+		a.adaptAnswerTimeout(attempt)
 		if attempt.attached {
-			a.answerTimeout = cfg.Timeouts.Call
-			parents.discardResults()
-			fallbacks.discardResults()
-		} else if errors.Is(err, errSilent) {
-			// The answer may be on its way, behind a long queue on the link. Wait longer next time.
-			a.answerTimeout = max(min(2*a.answerTimeout, cfg.Timeouts.Silence), cfg.Timeouts.Call)
+			// What the probers have found before that stream is out of date.
+			search.parents.discardResults()
+			search.fallbacks.discardResults()
 		}
 
-		pauses := &awayBackoff
-		switch {
-		case attempt.refused:
-			pauses = &refusedBackoff
-		case attempt.attached && errors.Is(err, errReplaced):
-			pauses = &replacedBackoff
-		case attempt.attached:
-			refusedBackoff.reset()
-			awayBackoff.reset()
-			replacedBackoff.reset()
-		}
+		a.noteDetached(attempt.err)
+		level := detachedLogLevel(attempt.err, lastLogged)
+		lastLogged = attempt.err.Error()
+		node.log.Log(ctx, level, "not attached to a parent", "error", attempt.err)
 
-		a.noteDetached(err)
-
-		level := detachedLogLevel(err, lastLogged)
-		lastLogged = err.Error()
-		a.leader.node.log.Log(ctx, level, "not attached to a parent", "error", err)
-
-		// An attempt returns only when its stream has ended, so there is always a pause. If the parents did
-		// not answer, the pause ends as soon as a connection to one of them works again.
-		delay := pauses.nextPause()
-		endOnReconnect := pauses == &awayBackoff
-		if !a.leader.node.pauseForParents(ctx, delay, endOnReconnect) {
+		delay, endOnReconnect := backoffs.pauseAfter(attempt)
+		if !node.pauseForParents(ctx, delay, endOnReconnect) {
 			return
 		}
 	}
+}
+
+// parentSearch decides where each attempt to attach goes.
+type parentSearch struct {
+	node *Node
+	// A prober finds out which of its addresses answer, and then calls attachToAny.
+	parents, fallbacks *prober
+	firstIndex         int       // the index of the parent's address to try first
+	unreachableSince   time.Time // when the attempts to reach the parent began to fail
+}
+
+// attach makes one attempt at the parent. If the parent has been unreachable for Timeouts.Fallback, it then tries
+// the fallback parents, and returns that attempt instead.
+func (s *parentSearch) attach(ctx context.Context) attachAttempt {
+	attempt := s.parents.attach(s.firstIndex)
+	s.firstIndex = attempt.next
+	if attempt.attached {
+		s.unreachableSince = time.Time{}
+		return attempt
+	}
+
+	if s.unreachableSince.IsZero() {
+		s.unreachableSince = time.Now()
+	}
+	hasFallback := len(s.node.fallbackParents()) > 0
+	isFallbackDue := time.Since(s.unreachableSince) >= s.node.cfg.Timeouts.Fallback
+	if hasFallback && isFallbackDue && ctx.Err() == nil {
+		return s.fallbacks.attach(0 /* first index */)
+	}
+	return attempt
+}
+
+// adaptAnswerTimeout sets how long the next attempt waits for the first answer of a parent.
+func (a *attachClient) adaptAnswerTimeout(attempt attachAttempt) {
+	timeouts := &a.leader.node.cfg.Timeouts
+	if attempt.attached {
+		a.answerTimeout = timeouts.Call
+	} else if errors.Is(attempt.err, errSilent) {
+		// The answer may be on its way, behind a long queue on the link. Wait longer next time.
+		a.answerTimeout = max(min(2*a.answerTimeout, timeouts.Silence), timeouts.Call)
+	}
+}
+
+// attachBackoffs has one backoff for each way in which attempts to attach fail.
+type attachBackoffs struct {
+	refused backoff // the parents refuse this group
+	away    backoff // the parents do not answer
+	// At an older parent, the leaders of two groups with the same path replace each other's stream again and
+	// again. replaced slows them down.
+	replaced backoff
+}
+
+// pauseAfter returns the pause before the next attempt. endOnReconnect means that the pause may end as soon as a
+// connection to a parent works again.
+func (b *attachBackoffs) pauseAfter(attempt attachAttempt) (delay time.Duration, endOnReconnect bool) {
+	if attempt.refused {
+		return b.refused.nextPause(), false
+	}
+	if attempt.attached && errors.Is(attempt.err, errReplaced) {
+		return b.replaced.nextPause(), false
+	}
+
+	if attempt.attached {
+		b.refused.reset()
+		b.away.reset()
+		b.replaced.reset()
+	}
+	return b.away.nextPause(), true
 }
 
 // detachedLogLevel returns the level at which to log why the group is not attached. lastLogged is the error in
@@ -179,9 +207,7 @@ type attachAttempt struct {
 	// refused is set if every address answered, and each one refused or sent invalid messages. Only a person
 	// can change that.
 	refused bool
-	// next is the index of the address at which the next attempt begins. Usually it is the following address, because
-	// the agent at this address may hang. It is the same address if the stream was ended on purpose, or if a redirect
-	// has led the stream to another agent.
+	// next is the index of the address at which the next attempt begins.
 	next int
 	// err is the reason why the stream ended, or why there was no stream.
 	err error
@@ -194,77 +220,141 @@ type attachAttempt struct {
 // A member that is not the leader answers with a redirect to the leader. If the leader can't be reached there,
 // that member is tried again after all other addresses, and is asked to relay the stream.
 func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first int, fallback bool) attachAttempt {
-	var errs []error
-	refusals := 0
-
-	// order has indexes into addrs. It starts with all addresses, and the loop appends the addresses that will
-	// be asked to relay.
-	var order []int
+	round := &addressRound{client: a, addrs: addrs, isFallback: fallback}
 	for i := range addrs {
-		order = append(order, (first+i)%len(addrs))
-	}
-
-	for i := 0; i < len(order); i++ {
-		index := order[i]
-		asksToRelay := i >= len(addrs)
-		addr := addrs[index]
-		route := addrs[index]
-		if asksToRelay {
-			route += " as a relay"
+		if attempt, done := round.tryDirectly(ctx, (first+i)%len(addrs)); done {
+			return attempt
 		}
-
-		for hop := range maxRedirects {
-			attached, redirect, err := a.runSession(ctx, addr, fallback, asksToRelay)
-			streamWorked := attached && !isParentFailure(err)
-			if ctx.Err() != nil || streamWorked {
-				// Begin the next attempt at the following address if the agent at this address may hang. That
-				// is possible if this agent served the stream itself, and the stream did not end on purpose.
-				mayHang := attached && addr == addrs[index] && !errors.Is(err, errAttachAgain)
-				if mayHang {
-					index = (index + 1) % len(addrs)
-				}
-				return attachAttempt{attached: attached, next: index, err: err}
-			}
-
-			if attached {
-				// The parent has failed, so forget the revision of headquarters that it has reported. That revision may be
-				// invalid, too.
-				a.head.Store(0)
-				a.noteDetached(fmt.Errorf("%s: %w", route, err))
-			}
-
-			// Queue this member as a relay now. The loop reaches that entry only if no address leads to the
-			// leader.
-			if redirect != "" && hop == 0 && !asksToRelay {
-				order = append(order, index)
-			}
-			if asksToRelay && redirect != "" {
-				err = errors.New("it does not relay now, or its agent is too old for that")
-			}
-			isDeadEnd := redirect == "" || redirect == addr || asksToRelay
-			if isDeadEnd {
-				errs = append(errs, fmt.Errorf("%s: %w", route, err))
-				if isRefusal(err) {
-					refusals++
-				}
-				break
-			}
-
-			addr = redirect
-			route = addrs[index] + ", which leads to " + message.Shorten(addr)
+	}
+	for _, index := range round.relays {
+		if attempt, done := round.tryAsRelay(ctx, index); done {
+			return attempt
 		}
 	}
 
+	errs := round.errs
 	if len(errs) == 0 {
 		errs = append(errs, errors.New("the parents redirect to each other"))
 	}
 	// The errors are sorted, so that the same errors give the same text and are not logged again.
 	slices.SortFunc(errs, func(x, y error) int { return strings.Compare(x.Error(), y.Error()) })
 	return attachAttempt{
-		refused: refusals == len(errs),
+		refused: round.refusals == len(errs),
 		next:    (first + 1) % len(addrs),
 		err:     errors.Join(errs...),
 	}
+}
+
+// addressRound is the state of one call of attachToAny.
+type addressRound struct {
+	client     *attachClient
+	addrs      []string
+	isFallback bool
+
+	relays   []int   // the indexes of the addresses that have answered with a redirect
+	errs     []error // why the addresses have failed
+	refusals int     // how many of errs are refusals
+}
+
+// tryDirectly attaches at the address with the given index, and follows its redirects. done is false if the next
+// address must be tried.
+func (r *addressRound) tryDirectly(ctx context.Context, index int) (_ attachAttempt, done bool) {
+	addr := r.addrs[index]
+	route := addr // names the address in errors
+	for hop := range maxRedirects {
+		attached, redirect, err := r.client.runSession(ctx, addr, r.isFallback, false /* relay */)
+		if endsRound(ctx, attached, err) {
+			return r.result(index, addr, attached, err), true
+		}
+		if attached {
+			r.client.noteParentFailure(route, err)
+		}
+
+		if hop == 0 && redirect != "" {
+			r.relays = append(r.relays, index)
+		}
+		if redirect == "" || redirect == addr {
+			r.addFailure(route, err)
+			break
+		}
+		addr = redirect
+		route = r.addrs[index] + ", which leads to " + message.Shorten(addr)
+	}
+	return attachAttempt{}, false
+}
+
+// tryAsRelay asks the member at the address with the given index to relay the stream to its leader. done is false
+// if the next address must be tried.
+func (r *addressRound) tryAsRelay(ctx context.Context, index int) (_ attachAttempt, done bool) {
+	addr := r.addrs[index]
+	route := addr + " as a relay"
+	attached, redirect, err := r.client.runSession(ctx, addr, r.isFallback, true /* relay */)
+	if endsRound(ctx, attached, err) {
+		return r.result(index, addr, attached, err), true
+	}
+	if attached {
+		r.client.noteParentFailure(route, err)
+	}
+
+	if redirect != "" {
+		err = errors.New("it does not relay now, or its agent is too old for that")
+	}
+	r.addFailure(route, err)
+	return attachAttempt{}, false
+}
+
+// endsRound reports whether no further address is tried after a session with the given results.
+func endsRound(ctx context.Context, attached bool, err error) bool {
+	streamWorked := attached && !isParentFailure(err)
+	return ctx.Err() != nil || streamWorked
+}
+
+// result returns the attempt that has ended with a session at addr. That is the address with the given index, or
+// the one to which it has redirected.
+func (r *addressRound) result(index int, addr string, attached bool, err error) attachAttempt {
+	// Begin the next attempt at the following address if the agent at this address may hang. That is possible if
+	// this agent served the stream itself, and the stream did not end on purpose.
+	next := index
+	mayHang := attached && addr == r.addrs[index] && !errors.Is(err, errAttachAgain)
+	if mayHang {
+		next = (index + 1) % len(r.addrs)
+	}
+	return attachAttempt{attached: attached, next: next, err: err}
+}
+
+func (r *addressRound) addFailure(route string, err error) {
+	r.errs = append(r.errs, fmt.Errorf("%s: %w", route, err))
+	if isRefusal(err) {
+		r.refusals++
+	}
+}
+
+// noteParentFailure records that a parent has failed after it had accepted this group. It also forgets the
+// revision of headquarters that the parent has reported, which may be invalid, too.
+func (a *attachClient) noteParentFailure(route string, err error) {
+	a.head.Store(0)
+	a.noteDetached(fmt.Errorf("%s: %w", route, err))
+}
+
+// attachSession is one stream to a parent.
+type attachSession struct {
+	addr       string
+	isFallback bool        // addr belongs to a fallback parent
+	live       *liveStream // has the stream's context, and tracks its silence
+
+	conn    grpc.ClientConnInterface
+	stream  attachClientStream
+	hello   *treev1.Hello
+	welcome *treev1.Welcome
+}
+
+// endReason returns why the stream has ended with err. If this side has cancelled the stream, the cause explains
+// more than the error of gRPC.
+func (s *attachSession) endReason(err error) error {
+	if cause := context.Cause(s.live.ctx); cause != nil {
+		return cause
+	}
+	return fromStream(err)
 }
 
 // runSession attaches at one address, and serves the stream until it ends. isFallback is set if addr belongs
@@ -275,124 +365,130 @@ func (a *attachClient) attachToAny(ctx context.Context, addrs []string, first in
 func (a *attachClient) runSession(
 	ctx context.Context, addr string, isFallback, relay bool,
 ) (attached bool, redirect string, err error) {
-	node := a.leader.node
-	live := newLiveStream(ctx)
+	s := &attachSession{addr: addr, isFallback: isFallback, live: newLiveStream(ctx)}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer live.cancel(nil)
+	defer s.live.cancel(nil)
 
 	answerTimer := time.AfterFunc(a.answerTimeout, func() {
-		live.cancel(fmt.Errorf("%w: no answer", errSilent))
+		s.live.cancel(fmt.Errorf("%w: no answer", errSilent))
 	})
 	defer answerTimer.Stop()
 
-	// If this side has cancelled the stream, the cause explains more than the error of gRPC.
-	endReason := func(err error) error {
-		if cause := context.Cause(live.ctx); cause != nil {
-			return cause
-		}
-		return fromStream(err)
-	}
-
-	conn, err := node.cfg.Dial(live.ctx, addr)
+	answer, err := a.openSession(s, relay)
 	if err != nil {
-		return false, "", endReason(err)
+		return false, "", s.endReason(err)
 	}
-	hello := a.newHello()
-	hello.Relay = relay
-
-	uncompressedConn := conn
-	conn = deflate.Conn(uncompressedConn)
-	stream, resp, err := openAttachStream(live.ctx, conn, hello)
-	// An older agent does not have the compressor, and refuses the call.
-	if status.Code(err) == codes.Unimplemented {
-		conn = uncompressedConn
-		stream, resp, err = openAttachStream(live.ctx, conn, hello)
-	}
-	if err != nil {
-		return false, "", endReason(err)
-	}
-
 	// The agent is not the leader. The caller uses this error ("root" means leader) only if the redirect leads
 	// nowhere.
-	if r := resp.GetRedirect(); r != nil {
+	if r := answer.GetRedirect(); r != nil {
 		return false, r.GetFabricAddress(), fmt.Errorf("group %q has no root now",
 			message.Shorten(r.GetGroup()))
 	}
-	welcome := resp.GetWelcome()
-	if err := a.checkWelcome(stream, welcome); err != nil {
+
+	s.welcome = answer.GetWelcome()
+	if err := a.checkWelcome(s.stream, s.welcome); err != nil {
 		return false, "", err
 	}
 	answerTimer.Stop()
-	if err := a.checkSuccessor(live.ctx, welcome); err != nil {
+	if err := a.checkSuccessor(s.live.ctx, s.welcome); err != nil {
 		// A stream that is ended on purpose counts as attached, so that it is not taken for a failure of this
 		// address.
 		return errors.Is(err, errAttachAgain), "", err
 	}
+	return true, "", a.serveSession(&wg, s)
+}
 
-	live.callCtx = stream.Context()
-	live.touch()
-	defer a.noteHeadquartersContact(live, welcome, addr)
-	routes := a.newRoutes(welcome, addr, isFallback)
-	a.noteAttached(welcome, addr, isFallback)
-	a.startStreamWorkers(&wg, live, routes, hello, welcome, addr, isFallback)
+// openSession connects to s.addr, sends the hello and returns the first answer. It sets s.conn, s.stream and
+// s.hello.
+func (a *attachClient) openSession(s *attachSession, relay bool) (answer *treev1.AttachResponse, err error) {
+	uncompressedConn, err := a.leader.node.cfg.Dial(s.live.ctx, s.addr)
+	if err != nil {
+		return nil, err
+	}
+	s.hello = a.newHello()
+	s.hello.Relay = relay
+
+	s.conn = deflate.Conn(uncompressedConn)
+	s.stream, answer, err = openAttachStream(s.live.ctx, s.conn, s.hello)
+	// An older agent does not have the compressor, and refuses the call.
+	if status.Code(err) == codes.Unimplemented {
+		s.conn = uncompressedConn
+		s.stream, answer, err = openAttachStream(s.live.ctx, s.conn, s.hello)
+	}
+	return answer, err
+}
+
+// serveSession serves a stream that the parent has welcomed, and returns why it has ended. It starts its
+// goroutines in wg.
+func (a *attachClient) serveSession(wg *sync.WaitGroup, s *attachSession) error {
+	s.live.callCtx = s.stream.Context()
+	s.live.touch()
+	defer a.noteHeadquartersContact(s.live, s.welcome, s.addr)
+	routes := a.newRoutes(s.welcome, s.addr, s.isFallback)
+	a.noteAttached(s.welcome, s.addr, s.isFallback)
+	a.startStreamWorkers(wg, s, routes)
 
 	// A group with a catalog starts its updates at once. A new group waits for the first heartbeat, because
 	// that may change what the group subscribes to.
-	startUpdates := sync.OnceFunc(func() {
-		wg.Go(func() {
-			if err := a.sendUpdates(live.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
-				live.cancel(err)
-			}
-		})
-	})
-	if hello.GetPosition().GetEpoch() != "" {
+	startUpdates := sync.OnceFunc(func() { a.startUpdates(wg, s) })
+	if hasCatalog := s.hello.GetPosition().GetEpoch() != ""; hasCatalog {
 		startUpdates()
 	}
 
 	// Leave this stream as soon as there is a better one: at a real parent, or at the parent's next leader.
-	if isFallback {
-		wg.Go(func() { a.watchForParent(live) })
+	if s.isFallback {
+		wg.Go(func() { a.watchForParent(s.live) })
 	} else {
-		wg.Go(func() { a.watchForNextLeader(live, routes, welcome.GetSite()) })
+		wg.Go(func() { a.watchForNextLeader(s.live, routes, s.welcome.GetSite()) })
 	}
 
 	// If the parent was restored from a backup, first return to it what this group has beyond that backup.
-	if err := a.remind(live, conn, welcome); err != nil {
-		return true, "", endReason(err)
+	if err := a.remind(s.live, s.conn, s.welcome); err != nil {
+		return s.endReason(err)
 	}
 	// The records of a foreign epoch must not replace any record of this group.
-	if !welcome.GetForeignEpoch() {
-		wg.Go(func() { a.replaceUnverifiedRecords(live, conn) })
+	if !s.welcome.GetForeignEpoch() {
+		wg.Go(func() { a.replaceUnverifiedRecords(s.live, s.conn) })
 	}
-	err = a.receive(live, stream, welcome, routes, hello, startUpdates)
-	return true, "", endReason(err)
+	return s.endReason(a.receive(s, routes, startUpdates))
+}
+
+// startUpdates runs sendUpdates in wg, and ends the stream if that fails.
+func (a *attachClient) startUpdates(wg *sync.WaitGroup, s *attachSession) {
+	wg.Go(func() {
+		// After io.EOF the stream has already ended, and Recv returns the reason.
+		if err := a.sendUpdates(s.live.ctx, s.stream); !errors.Is(err, io.EOF) {
+			s.live.cancel(err)
+		}
+	})
 }
 
 // startStreamWorkers starts goroutines in wg that run beside a stream to the parent, until it ends. They keep
 // two things up to date: the routes on which content is fetched, and the tunnel through which the parent calls
 // this leader. They also end the stream when the group must attach again.
-func (a *attachClient) startStreamWorkers(
-	wg *sync.WaitGroup, live *liveStream, routes *parentRoutes,
-	hello *treev1.Hello, welcome *treev1.Welcome, addr string, fallback bool,
-) {
-	wg.Go(func() { routes.run(live.ctx) })
-	wg.Go(func() { live.cancelWhenSilent(a.leader.node.cfg.Timeouts.Silence) })
-	wg.Go(func() { a.watchDemand(live, hello) })
-	wg.Go(func() { a.keepTunnel(live, addr, hello.GetStream()) })
-	wg.Go(func() { a.watchAccepted(live, hello.GetAccepted()) })
-	wg.Go(func() { a.acceptIfEmpty(live.ctx, welcome) })
+func (a *attachClient) startStreamWorkers(wg *sync.WaitGroup, s *attachSession, routes *parentRoutes) {
+	wg.Go(func() { routes.run(s.live.ctx) })
+	wg.Go(func() { s.live.cancelWhenSilent(a.leader.node.cfg.Timeouts.Silence) })
+	wg.Go(func() { a.watchDemand(s.live, s.hello) })
+	wg.Go(func() { a.keepTunnel(s.live, s.addr, s.hello.GetStream()) })
+	wg.Go(func() { a.watchAccepted(s.live, s.hello.GetAccepted()) })
+	wg.Go(func() { a.acceptIfEmpty(s.live.ctx, s.welcome) })
 
-	parentIsHeadquarters := grouppath.Parent(welcome.GetGroup()) == ""
-	if parentIsHeadquarters && !fallback {
-		wg.Go(func() { a.watchHeadquarters(live, welcome, addr) })
+	if isFromHeadquarters(s.welcome) && !s.isFallback {
+		wg.Go(func() { a.watchHeadquarters(s.live, s.welcome, s.addr) })
 	}
+}
+
+// isFromHeadquarters reports whether the sender of a welcome is a headquarters, a group without a parent.
+func isFromHeadquarters(welcome *treev1.Welcome) bool {
+	return grouppath.Parent(welcome.GetGroup()) == ""
 }
 
 // noteHeadquartersContact is called when a stream has ended. If the parent was the headquarters that this
 // group follows, it records the address and the time of the last message. The next hello reports them.
 func (a *attachClient) noteHeadquartersContact(live *liveStream, welcome *treev1.Welcome, addr string) {
-	if grouppath.Parent(welcome.GetGroup()) == "" && sendsRecords(welcome) {
+	if isFromHeadquarters(welcome) && sendsRecords(welcome) {
 		a.headquartersContact.Store(&contact{addr, *live.lastReceived.Load()})
 	}
 }
@@ -575,16 +671,8 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 			}
 		}
 
-		// A large change of the health is sent in several updates.
-		for more := true; more; {
-			var update *treev1.HealthUpdate
-			update, more = a.leader.table.Diff(&cursor)
-			if update != nil {
-				req := &treev1.AttachRequest{Kind: &treev1.AttachRequest_Health{Health: update}}
-				if err := stream.Send(req); err != nil {
-					return err
-				}
-			}
+		if err := a.sendHealthChanges(stream, &cursor); err != nil {
+			return err
 		}
 
 		select {
@@ -600,6 +688,23 @@ func (a *attachClient) sendUpdates(ctx context.Context, stream attachClientStrea
 	}
 }
 
+// sendHealthChanges sends what has changed in the health table since cursor, which it advances. A large change
+// takes several updates.
+func (a *attachClient) sendHealthChanges(stream attachClientStream, cursor *health.Cursor) error {
+	for {
+		update, more := a.leader.table.Diff(cursor)
+		if update != nil {
+			req := &treev1.AttachRequest{Kind: &treev1.AttachRequest_Health{Health: update}}
+			if err := stream.Send(req); err != nil {
+				return err
+			}
+		}
+		if !more {
+			return nil
+		}
+	}
+}
+
 // watchDemand ends the stream when the group needs other records than its hello has requested, so that the
 // next stream can request them. That happens when the demand changes, or the partial catalog that the group
 // wants. A new demand costs a resync, so it must first be stable for Timeouts.Demand.
@@ -611,21 +716,21 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 	for {
 		demand := node.demand()
 		partial := node.wantedPartial(node.Catalog())
-		if !proto.Equal(demand, hello.GetDemand()) || !proto.Equal(partial, hello.GetPartial()) {
-			if !pause(live.ctx, node.cfg.Timeouts.Demand) {
+		if proto.Equal(demand, hello.GetDemand()) && proto.Equal(partial, hello.GetPartial()) {
+			select {
+			case <-live.ctx.Done():
 				return
+			case <-changed:
+				continue
 			}
-			if proto.Equal(demand, node.demand()) {
-				live.cancel(fmt.Errorf("%w: the group's demand changed", errAttachAgain))
-				return
-			}
-			continue
 		}
 
-		select {
-		case <-live.ctx.Done():
+		if !pause(live.ctx, node.cfg.Timeouts.Demand) {
 			return
-		case <-changed:
+		}
+		if isStable := proto.Equal(demand, node.demand()); isStable {
+			live.cancel(fmt.Errorf("%w: the group's demand changed", errAttachAgain))
+			return
 		}
 	}
 }

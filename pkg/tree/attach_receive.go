@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -29,62 +30,31 @@ import (
 // each message before it reads the next, so the flow control of gRPC limits the data in flight.
 //
 // It calls startUpdates after each heartbeat. By then the group has the settings from headquarters.
-func (a *attachClient) receive(
-	live *liveStream, stream attachClientStream, welcome *treev1.Welcome, routes *parentRoutes,
-	hello *treev1.Hello, startUpdates func(),
-) error {
-	if err := a.restoreFreezes(live.ctx, welcome.GetFreezes()); err != nil {
+func (a *attachClient) receive(s *attachSession, routes *parentRoutes, startUpdates func()) error {
+	if err := a.restoreFreezes(s.live.ctx, s.welcome.GetFreezes()); err != nil {
 		return err
 	}
 
-	// The ancestors are the earlier epochs that the parent's catalog continues.
-	ancestors := welcome.GetAncestors()
-	demand := hello.GetDemand()
+	imports := importState{ancestors: s.welcome.GetAncestors(), demand: s.hello.GetDemand()}
 	var heartbeats heartbeatState
 	for {
-		resp, err := stream.Recv()
+		resp, err := s.stream.Recv()
 		if err != nil {
 			return err
 		}
-		live.touch()
+		s.live.touch()
 
 		switch kind := resp.GetKind().(type) {
 		case *treev1.AttachResponse_Records:
-			if welcome.GetForeignEpoch() {
-				return message.Errorf("records of a foreign epoch")
-			}
-			// If the parent has only a part of the demand so far, the message names the part that its records
-			// cover. That part applies to the following imports, too.
-			if d := kind.Records.GetDemand(); d != nil {
-				if err := catalog.ValidateScope(d); err != nil {
-					return message.Errorf("the demand of the records: %v", err)
-				}
-				demand = d
-			}
-
-			// No message is read during the import, so that time must not count as silence of the parent.
-			live.busy.Store(true)
-			imp := importOf(kind.Records, ancestors, demand)
-			if kind.Records.GetPartial() {
-				imp.Partial = catalog.GrantedPartial(hello.GetPartial(), imp)
-			}
-			err := a.importRecords(live.ctx, kind.Records, imp)
-			live.busy.Store(false)
-			if err != nil {
+			if err := a.applyRecords(s, kind.Records, &imports); err != nil {
 				return err
 			}
-
-			ancestors = nil // only the first import needs them
-			live.touch()
-			a.ackDue.Notify()
 		case *treev1.AttachResponse_Heartbeat:
-			if err := a.applyHeartbeat(live.ctx, welcome, kind.Heartbeat, &heartbeats); err != nil {
+			if err := a.applyHeartbeat(s.live.ctx, s.welcome, kind.Heartbeat, &heartbeats); err != nil {
 				return err
 			}
-			// A partial catalog has only the records of the tags that the group keeps now. A frozen group must
-			// not change to one, because it would lack the tags that it had at the start of the freeze.
-			if hello.GetPartial() != nil && a.leader.node.isFrozenWithFullCatalog(a.leader.node.Catalog()) {
-				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAttachAgain)
+			if err := a.checkPartialNotFrozen(s.hello); err != nil {
+				return err
 			}
 			startUpdates()
 		case *treev1.AttachResponse_Parents:
@@ -98,6 +68,56 @@ func (a *attachClient) receive(
 			return message.Errorf("%T after the welcome", kind)
 		}
 	}
+}
+
+// importState has what the next import of a stream needs besides its message.
+type importState struct {
+	// ancestors are the earlier epochs that the parent's catalog continues. Only the first import needs them.
+	ancestors []*catalogv1.Ancestor
+	// demand is the part of the group's demand that the parent's records cover.
+	demand *catalogv1.Scope
+}
+
+// applyRecords imports one message of records, and updates state with it. An error ends the stream.
+func (a *attachClient) applyRecords(s *attachSession, msg *treev1.Records, state *importState) error {
+	if s.welcome.GetForeignEpoch() {
+		return message.Errorf("records of a foreign epoch")
+	}
+	// If the parent has only a part of the demand so far, the message names that part.
+	if d := msg.GetDemand(); d != nil {
+		if err := catalog.ValidateScope(d); err != nil {
+			return message.Errorf("the demand of the records: %v", err)
+		}
+		state.demand = d
+	}
+
+	// No message is read during the import, so that time must not count as silence of the parent.
+	s.live.busy.Store(true)
+	imp := importOf(msg, state.ancestors, state.demand)
+	if msg.GetPartial() {
+		imp.Partial = catalog.GrantedPartial(s.hello.GetPartial(), imp)
+	}
+	err := a.importRecords(s.live.ctx, msg, imp)
+	s.live.busy.Store(false)
+	if err != nil {
+		return err
+	}
+
+	state.ancestors = nil
+	s.live.touch()
+	a.ackDue.Notify()
+	return nil
+}
+
+// checkPartialNotFrozen returns errAttachAgain if the hello has requested a partial catalog, but the group has been
+// frozen before it got one. A partial catalog has only the records of the tags that the group keeps now, so it
+// would lack the tags that the group had at the start of the freeze.
+func (a *attachClient) checkPartialNotFrozen(hello *treev1.Hello) error {
+	node := a.leader.node
+	if hello.GetPartial() != nil && node.isFrozenWithFullCatalog(node.Catalog()) {
+		return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAttachAgain)
+	}
+	return nil
 }
 
 // heartbeatState has the contents of the earlier heartbeats of one stream. A heartbeat leaves out the parts
@@ -161,7 +181,7 @@ func (a *attachClient) storeFreezesAbove(
 	node := a.leader.node
 	now := node.cfg.Env.Now()
 	parent := welcome.GetGroup()
-	if welcome.GetForeignEpoch() && grouppath.Parent(parent) == "" {
+	if welcome.GetForeignEpoch() && isFromHeadquarters(welcome) {
 		// Keep the stored freezes. The parent is not the headquarters that this group follows, so it may not know
 		// about a freeze that the followed headquarters has set.
 		return nil
@@ -170,31 +190,11 @@ func (a *attachClient) storeFreezesAbove(
 	isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == node.cfg.Group }
 	stored := slices.DeleteFunc(node.Catalog().Freezes(now), isOwn)
 
-	var above []*catalogv1.Freeze
-	for _, f := range heartbeat.GetFreezes() {
-		if !grouppath.Within(parent, f.GetGroup()) {
-			return message.Errorf("group %.80q reports a freeze of %.80q, which is not above it", parent,
-				f.GetGroup())
-		}
-		if f.GetUntil().AsTime().After(now) {
-			above = append(above, f)
-		}
+	reported, err := reportedFreezes(parent, heartbeat, now)
+	if err != nil {
+		return err
 	}
-
-	// Keep the stored freezes that the parent is unable to report.
-	parentHasCatalog := heartbeat.GetPosition().GetEpoch() != ""
-	for _, f := range stored {
-		isReported := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
-		switch {
-		case grouppath.Below(f.GetGroup(), parent):
-			// The frozen group is between a fallback parent and this group.
-			above = append(above, f)
-		case !parentHasCatalog && !isReported:
-			// The parent may have lost the freeze with its data.
-			above = append(above, f)
-		}
-	}
-
+	above := addUnreportableFreezes(reported, stored, parent, heartbeat)
 	slices.SortFunc(above, func(x, y *catalogv1.Freeze) int {
 		return strings.Compare(x.GetGroup(), y.GetGroup())
 	})
@@ -212,6 +212,41 @@ func (a *attachClient) storeFreezesAbove(
 		return fmt.Errorf("%w: the freezes that the parent reported: %w", ErrRefused, err)
 	}
 	return nil
+}
+
+// reportedFreezes returns the freezes in the parent's heartbeat that have not ended. It returns an error if the
+// parent reports on a group that is neither itself nor above it.
+func reportedFreezes(parent string, heartbeat *treev1.Heartbeat, now time.Time) ([]*catalogv1.Freeze, error) {
+	var freezes []*catalogv1.Freeze
+	for _, f := range heartbeat.GetFreezes() {
+		if !grouppath.Within(parent, f.GetGroup()) {
+			return nil, message.Errorf("group %.80q reports a freeze of %.80q, which is not above it", parent,
+				f.GetGroup())
+		}
+		if f.GetUntil().AsTime().After(now) {
+			freezes = append(freezes, f)
+		}
+	}
+	return freezes, nil
+}
+
+// addUnreportableFreezes appends to freezes those of the stored freezes that the parent is unable to report.
+func addUnreportableFreezes(
+	freezes, stored []*catalogv1.Freeze, parent string, heartbeat *treev1.Heartbeat,
+) []*catalogv1.Freeze {
+	parentHasCatalog := heartbeat.GetPosition().GetEpoch() != ""
+	for _, f := range stored {
+		isListed := slices.ContainsFunc(freezes, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
+		switch {
+		case grouppath.Below(f.GetGroup(), parent):
+			// The parent is a fallback parent, a group further up. The frozen group is between it and this group.
+			freezes = append(freezes, f)
+		case !parentHasCatalog && !isListed:
+			// The parent may have lost the freeze with its data.
+			freezes = append(freezes, f)
+		}
+	}
+	return freezes
 }
 
 // importRecords commits one message of records. imp is the import that was built from msg. The manifests are
@@ -239,12 +274,14 @@ func (a *attachClient) importRecords(ctx context.Context, msg *treev1.Records, i
 		}
 	}
 
-	reached := node.Catalog().Reached().GetRevision()
+	revisionBefore := node.Catalog().Reached().GetRevision()
 	if err := a.commitImport(ctx, imp); err != nil {
 		return err
 	}
 
-	node.trust.lowerMarkForImported(imp.Records, reached, node.Catalog())
+	// The mark is the revision up to which this member has verified the signatures of all records. A resync also
+	// brings records from before revisionBefore, which the mark may already have passed.
+	node.trust.lowerMarkForImported(imp.Records, revisionBefore, node.Catalog())
 	node.metrics.received.Add(float64(len(msg.GetRecords())))
 	a.noteHead(msg.GetPosition().GetRevision())
 	return nil
@@ -311,16 +348,17 @@ func (a *attachClient) keepTombstones(ctx context.Context, lastImport *catalogv1
 		Demand:    lastImport.Demand,
 	}
 
-	// The tombstones are committed in parts, each as large as a message of records may be.
-	fits := a.leader.node.newMessageSizeCheck(fullSizeDivisor)
+	// The tombstones are committed in parts, each as large as a message of records may be. tryCount counts a
+	// record towards the size of the current part, and returns false if the part is full.
+	tryCount := a.leader.node.newMessageSizeCheck(fullSizeDivisor)
 	for rec := range a.leader.node.Catalog().UnnamedTombstones(lastImport) {
-		if !fits(rec) {
+		if !tryCount(rec) {
 			if err := a.commitImport(ctx, part); err != nil {
 				return err
 			}
 			part.Records = nil
-			fits = a.leader.node.newMessageSizeCheck(fullSizeDivisor)
-			fits(rec) // counts the record in the next part, where the first record always fits
+			tryCount = a.leader.node.newMessageSizeCheck(fullSizeDivisor)
+			tryCount(rec) // the first record of a part always fits
 		}
 		part.Records = append(part.Records, rec)
 	}
