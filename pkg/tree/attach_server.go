@@ -78,19 +78,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	}
 
 	hello := req.GetHello()
-	if err := l.checkHello(live.ctx, hello); err != nil {
-		return err
-	}
-	// A newcomer that may not attach is refused here, before anything is stored for it. addChild repeats this
-	// check, and uses its result.
-	if _, err := l.recognizeSite(hello.GetGroup(), hello.GetSite()); err != nil {
-		return err
-	}
-	if err := l.admitChild(live.ctx, hello); err != nil {
-		return err
-	}
-	// A restored headquarters gives way to the former headquarters if the child has heard from the former one.
-	if err := l.yieldIfChildHeardFormer(live.ctx, hello); err != nil {
+	if err := l.acceptHello(live.ctx, hello); err != nil {
 		return err
 	}
 
@@ -103,7 +91,7 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 		"revision", hello.GetPosition().GetRevision())
 	stopSupervising := l.superviseNewcomer(child)
 	defer stopSupervising()
-	l.inheritClone(hello)
+	l.inheritClone(hello) // the hello repeats an earlier leader's report that the child's machine is cloned
 
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -111,11 +99,34 @@ func (l *leadership) serveChild(live *liveStream, stream attachServerStream) (er
 	defer func() { live.cancel(err) }()
 	sender := newChildSender(l, stream, hello, child.source)
 	wg.Go(func() { live.cancel(sender.run(live.ctx)) })
+	return l.receiveFromChild(child, stream, sender)
+}
 
+// acceptHello returns an error if the sender of a hello may not attach. It stores the child's group in the catalog.
+func (l *leadership) acceptHello(ctx context.Context, hello *treev1.Hello) error {
+	if err := l.checkHello(ctx, hello); err != nil {
+		return err
+	}
+	// A newcomer that may not attach is refused here, before anything is stored for it. addChild repeats this
+	// check, and uses its result.
+	if _, err := l.recognizeSite(hello.GetGroup(), hello.GetSite()); err != nil {
+		return err
+	}
+	if err := l.admitChild(ctx, hello); err != nil {
+		return err
+	}
+	// A restored headquarters gives way to the former headquarters if the child has heard from the former one.
+	return l.yieldIfChildHeardFormer(ctx, hello)
+}
+
+// receiveFromChild processes the child's acknowledgements and health, and returns why the stream has ended.
+func (l *leadership) receiveFromChild(child *child, stream attachServerStream, sender *childSender) error {
+	live := child.stream
 	for {
 		live.touch()
 		l.table.NoteContact(child.source)
-		if req, err = stream.Recv(); err != nil {
+		req, err := stream.Recv()
+		if err != nil {
 			return err
 		}
 
@@ -258,21 +269,27 @@ func describeDetachment(group string, wasNewest bool, cause error) (reason strin
 	return noContact, slog.LevelInfo
 }
 
+// childrenAbove returns the attached groups that lie between this group and the given one. For an attached group,
+// there are any only if it bypasses its own parent, and uses this group as its fallback parent. The caller must
+// hold l.mu.
+func (l *leadership) childrenAbove(group string) (above []*child) {
+	for _, c := range l.children {
+		if grouppath.Below(group, c.group) {
+			above = append(above, c)
+		}
+	}
+	return above
+}
+
 // removeChild ends the attachment of a child whose stream has ended.
 func (l *leadership) removeChild(removed *child, cause error) {
-	l.mu.Lock()
-	// groupsInBetween are the attached groups below this group and above the removed child. They exist only if
-	// the child has used this group as its fallback parent.
 	var groupsInBetween []*child
+	l.mu.Lock()
 	isNewest := l.children[removed.group] == removed
 	l.dropRival(removed)
 	if isNewest {
 		delete(l.children, removed.group)
-		for _, other := range l.children {
-			if grouppath.Below(removed.group, other.group) {
-				groupsInBetween = append(groupsInBetween, other)
-			}
-		}
+		groupsInBetween = l.childrenAbove(removed.group)
 	}
 	l.node.metrics.children.Set(float64(len(l.children)))
 	l.mu.Unlock()

@@ -26,30 +26,42 @@ type unknownCallers struct {
 // noteCaller records the sender of a hello that opens a raft connection, if the sender is an authorized site
 // of this group that this member does not know.
 func (n *Node) noteCaller(ctx context.Context, hello *treev1.RaftHello) {
-	site := hello.GetSite()
-	addr := hello.GetRaftAddress()
-	calledSite, _ := splitID(raft.ServerID(hello.GetChannel().GetTo()))
-
-	switch {
-	case hello.GetGroup() != n.cfg.Group, calledSite != n.cfg.Site:
-		return // the call is for another group or site
-	case hello.GetChannel().GetNonvoter() && len(n.cfg.Members) == 1:
-		return // this site was the caller's standby, and has become headquarters
-	case site == "", addr == "", !message.ValidText(site, addr):
-		return
-	case n.isMemberSite(site), n.Catalog().Member(site).GetRemoved():
-		return // the caller is not unknown
-	case n.cfg.AuthorizePeer(ctx, n.cfg.Group, site) != nil:
+	if !n.isFromUnknownCaller(ctx, hello) {
 		return
 	}
 
 	c := &n.callers
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// A full map starts again empty, so that it stays small. A caller that still runs will call again.
 	if c.addrs == nil || len(c.addrs) >= MaxMembers {
 		c.addrs = map[string]string{}
 	}
-	c.addrs[site] = addr
+	c.addrs[hello.GetSite()] = hello.GetRaftAddress()
+}
+
+// isFromUnknownCaller reports whether the sender of a hello belongs in unknownCallers.
+func (n *Node) isFromUnknownCaller(ctx context.Context, hello *treev1.RaftHello) bool {
+	calledSite, _ := splitID(raft.ServerID(hello.GetChannel().GetTo()))
+	if hello.GetGroup() != n.cfg.Group || calledSite != n.cfg.Site {
+		return false // the call is for another group or site
+	}
+
+	// A standby is a member that never votes. If this site is called as one, but is configured as a group of its
+	// own, it has become headquarters since. It must not be led back to its former group.
+	isCalledAsStandby := hello.GetChannel().GetNonvoter()
+	if isCalledAsStandby && len(n.cfg.Members) == 1 {
+		return false
+	}
+
+	site, addr := hello.GetSite(), hello.GetRaftAddress()
+	if site == "" || addr == "" || !message.ValidText(site, addr) {
+		return false
+	}
+	if n.isMemberSite(site) || n.Catalog().Member(site).GetRemoved() {
+		return false // the caller is known, as a member or as a former member
+	}
+	return n.cfg.AuthorizePeer(ctx, n.cfg.Group, site) == nil
 }
 
 // askCallers asks the unknown callers for their identities, and returns the answers that name a leader, by
@@ -63,7 +75,8 @@ func (n *Node) askCallers(ctx context.Context) map[string]*treev1.IdentifyRespon
 	answers := map[string]*treev1.IdentifyResponse{}
 	for site, addr := range addrs {
 		identity := n.probe(ctx, addr, site)
-		if identity.GetRootRaftAddress() != "" && !n.Catalog().Member(site).GetRemoved() {
+		namesLeader := identity.GetRootRaftAddress() != "" // false if the caller has not answered
+		if namesLeader && !n.Catalog().Member(site).GetRemoved() {
 			answers[site] = identity
 			continue
 		}

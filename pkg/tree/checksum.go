@@ -91,7 +91,7 @@ func (n *Node) compareState(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case req := <-n.fsm.checksumRequests:
-			// Two builds without a version may differ, so their checksums can't be compared.
+			// Two builds without a version may differ, so such a build computes no checksums.
 			if strings.HasSuffix(n.cfg.Version, Unversioned) {
 				continue
 			}
@@ -114,6 +114,7 @@ func (n *Node) compareState(ctx context.Context) {
 			n.stopDiverged(reason)
 			return
 		}
+		// No difference means agreement only if both checksums answer the same request.
 		if own.GetId() == majority.GetId() {
 			lastAgreedIndex = own.GetIndex()
 		}
@@ -196,7 +197,6 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// Collect the checksums of the voters that are connected and have reported.
 	voters := 0
 	bySite := map[string]*treev1.Checksums{}
 	for _, server := range servers {
@@ -204,55 +204,79 @@ func (l *leadership) majorityChecksums() (majority *treev1.Checksums, split stri
 			continue
 		}
 		voters++
-		// The incarnation is the ID of a member's data directory. A report from another incarnation is not
-		// about this raft server.
-		site, incarnation := splitID(server.ID)
 
-		sums := own
-		if server.ID != l.node.id {
-			f := l.followers[site]
-			hasReported := f != nil && f.checksums != nil && f.member.GetIncarnation() == incarnation
-			if !hasReported {
-				continue
-			}
-			sums = f.checksums
-		}
-
-		if sums.Id != own.Id {
-			// The member is still computing, so keep the last result.
+		site, sums := l.checksumsOf(server.ID, own)
+		switch {
+		case sums == nil:
+			// The voter is not connected, or has not reported.
+		case sums.Id != own.Id:
+			// The voter is still computing, so keep the last result.
 			return lastRoster.GetChecksums(), lastRoster.GetSplit()
-		}
-		if sums.Version != own.Version {
+		case sums.Version != own.Version:
 			// The checksums of different versions can't be compared.
 			return nil, ""
+		default:
+			bySite[site] = sums
 		}
-		bySite[site] = sums
 	}
 
-	// Look for checksums that more than half of the voters share, and at least two. Meanwhile, collect the
-	// members that differ from this leader, for the case that there is no majority.
-	differing := l.differingStandbys(own)
+	if shared := sharedByMajority(bySite, voters); shared != nil {
+		return shared, ""
+	}
+	return nil, l.describeSplit(bySite, own)
+}
+
+// checksumsOf returns the site of a raft server, and the checksums that it has last reported, or nil. own has this
+// leader's checksums. The caller must hold l.mu.
+func (l *leadership) checksumsOf(id raft.ServerID, own *treev1.Checksums) (site string, _ *treev1.Checksums) {
+	site, incarnation := splitID(id)
+	if id == l.node.id {
+		return site, own
+	}
+
+	// The incarnation is the ID of a member's data directory. A report from another incarnation is not about this
+	// raft server.
+	f := l.followers[site]
+	if f == nil || f.member.GetIncarnation() != incarnation {
+		return site, nil
+	}
+	return site, f.checksums
+}
+
+// sharedByMajority returns the checksums that more than half of the voters share, and at least two. It returns nil
+// if there are none.
+func sharedByMajority(bySite map[string]*treev1.Checksums, voters int) *treev1.Checksums {
 	for _, site := range slices.Sorted(maps.Keys(bySite)) {
+		candidate := bySite[site]
 		agreeing := 0
 		for _, sums := range bySite {
-			if len(differingParts(bySite[site], sums)) == 0 {
+			if len(differingParts(candidate, sums)) == 0 {
 				agreeing++
 			}
 		}
 		if agreeing >= 2 && agreeing > voters/2 {
-			return bySite[site], ""
+			return candidate
 		}
-		if len(differingParts(bySite[site], own)) > 0 {
-			differing[site] = bySite[site]
+	}
+	return nil
+}
+
+// describeSplit names the members whose checksums differ from own, those of this leader. It returns "" if there are
+// none. It compares the voters in bySite, and the standbys, which do not vote. The caller must hold l.mu.
+func (l *leadership) describeSplit(bySite map[string]*treev1.Checksums, own *treev1.Checksums) string {
+	differing := l.differingStandbys(own)
+	for site, sums := range bySite {
+		if len(differingParts(sums, own)) > 0 {
+			differing[site] = sums
 		}
+	}
+	if len(differing) == 0 {
+		return ""
 	}
 
-	if len(differing) == 0 {
-		return nil, ""
-	}
 	sites := slices.Sorted(maps.Keys(differing))
-	return nil, fmt.Sprintf("the state of %s differs from that of %s at raft index %d (%s), and no majority "+
+	partsOfFirst := differingParts(differing[sites[0]], own)
+	return fmt.Sprintf("the state of %s differs from that of %s at raft index %d (%s), and no majority "+
 		"says which is right",
-		strings.Join(sites, ", "), l.node.cfg.Site, own.Index,
-		strings.Join(differingParts(differing[sites[0]], own), ", "))
+		strings.Join(sites, ", "), l.node.cfg.Site, own.Index, strings.Join(partsOfFirst, ", "))
 }

@@ -163,7 +163,8 @@ func (s *childSender) run(ctx context.Context) error {
 		return err
 	}
 
-	sendPosition := true // see sendNext
+	// A new position without records is sent only at the start, and once for each tick: see sendChanges.
+	sendPosition := true
 	for {
 		if err := s.sendAllPending(ctx, sendPosition); err != nil {
 			return err
@@ -185,26 +186,36 @@ func (s *childSender) run(ctx context.Context) error {
 				return err
 			}
 		case <-tick.C:
-			if err := s.checkGrants(); err != nil {
-				return err
-			}
-			// Some changes of the members do not change the roster, so they are also checked here.
-			if err := s.sendParents(); err != nil {
-				return err
-			}
-
-			s.rest.noteTick()
-			// Rivals are earlier streams of the same group that are still open.
-			if s.leader.hasRivals(s.group) {
-				// Frequent heartbeats show whether the group's streams come from clones.
-				s.rest.wake()
-			}
-			if err := s.sendHeartbeat(); err != nil {
+			if err := s.onTick(); err != nil {
 				return err
 			}
 			sendPosition = true
 		}
 	}
+}
+
+// onTick does the checks that are due once in each interval of the stream, and sends a heartbeat.
+func (s *childSender) onTick() error {
+	if err := s.checkGrants(); err != nil {
+		return err
+	}
+	// Some changes of the members do not change the roster, so they are also checked here.
+	if err := s.sendParents(); err != nil {
+		return err
+	}
+
+	s.rest.noteTick()
+	// Rivals are earlier streams of the same group that are still open. Frequent heartbeats show whether they come
+	// from a cloned machine.
+	if s.leader.hasRivals(s.group) {
+		s.rest.wake()
+	}
+	return s.sendHeartbeat()
+}
+
+// childView returns the part of the catalog that this child gets.
+func (s *childSender) childView(snap *catalog.Snapshot) catalog.View {
+	return s.offer.view(snap).For(s.group).Partial(s.partial)
 }
 
 // sendAllPending sends one series of messages, with all records that the child does not have yet.
@@ -232,8 +243,7 @@ func (s *childSender) accessChanged() bool {
 func (s *childSender) sendWelcome() error {
 	node := s.leader.node
 	snap := node.Catalog().Served()
-	// The view is the part of the catalog that this child gets.
-	view := s.offer.view(snap).For(s.group).Partial(s.partial)
+	view := s.childView(snap)
 	s.epoch = snap.Position().GetEpoch()
 	if err := checkNotReplaced(snap); err != nil {
 		return err
@@ -261,7 +271,8 @@ func (s *childSender) sendWelcome() error {
 
 	// A restored headquarters sends its signed succession, the statement that it replaces the former one. With
 	// that, a child of another epoch can verify it.
-	if successionOf(snap) > 0 && s.feed.At.GetEpoch() != s.epoch {
+	hasSuccession := successionOf(snap) > 0
+	if hasSuccession && s.feed.At.GetEpoch() != s.epoch {
 		node.trust.renew(snap)
 		welcome.Trust = cmp.Or(node.trust.current(), &treev1.Trust{})
 	}
@@ -305,10 +316,6 @@ func (s *childSender) hasAcceptedEpoch(epoch string) bool {
 
 // sendNext sends the next message of records, if there is one. more reports whether the caller should call it
 // again.
-//
-// Changes in repositories that the child does not get only move the child's position. Each new position costs
-// a commit in the child's group, so a position without records is sent only if sendPosition is set. run sets
-// it at the start, and once for each tick.
 func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 	// Check the grants first, so that nothing is sent that a new access table does not grant.
 	if table := s.leader.node.Catalog().Access(); table != s.checkedAccess {
@@ -320,30 +327,45 @@ func (s *childSender) sendNext(sendPosition bool) (more bool, err error) {
 
 	// End the stream if a fact has changed on which the welcome was based.
 	snap := s.leader.node.Catalog().Served()
-	if err := checkNotReplaced(snap); err != nil {
+	if err := s.checkSameEpoch(snap); err != nil {
 		return false, err
 	}
-	if snap.Position().GetEpoch() != s.epoch || recovery.IsPending(snap.Recovery()) != s.isRecovering {
-		return false, fmt.Errorf("%w: the epoch changed", errAttachAgain)
-	}
-	view := s.offer.view(snap).For(s.group).Partial(s.partial)
+	view := s.childView(snap)
 	if s.partial != nil && s.offer.hasGrown() {
 		// Only a new hello can report which tags the child still has in the additional repositories.
 		return false, fmt.Errorf("%w: more of the child's demand is here now", errAttachAgain)
 	}
 	relation := s.relation(view)
-	if (relation == catalog.RelationForeign) != s.isForeign {
+	if isForeignNow := relation == catalog.RelationForeign; isForeignNow != s.isForeign {
 		return false, fmt.Errorf("%w: the child's relation to this epoch changed", errAttachAgain)
 	}
 
 	switch relation {
+	case catalog.RelationFollows:
+		return s.sendChanges(view, sendPosition)
 	case catalog.RelationResync:
 		return true, s.sendResyncPart(view)
-	case catalog.RelationFollows: // the changes since the child's position are sent below
-	case catalog.RelationForeign, catalog.RelationAhead:
+	default: // RelationForeign or RelationAhead
 		return false, nil
 	}
+}
 
+// checkSameEpoch returns an error if this group's epoch, or the state of its restore, has changed since the welcome.
+func (s *childSender) checkSameEpoch(snap *catalog.Snapshot) error {
+	if err := checkNotReplaced(snap); err != nil {
+		return err
+	}
+	if snap.Position().GetEpoch() != s.epoch || recovery.IsPending(snap.Recovery()) != s.isRecovering {
+		return fmt.Errorf("%w: the epoch changed", errAttachAgain)
+	}
+	return nil
+}
+
+// sendChanges sends the next message with changes after the child's position. more is as in sendNext.
+//
+// Changes in repositories that the child does not get only move the child's position. Each new position costs
+// a commit in the child's group, so a position without records is sent only if sendPosition is set.
+func (s *childSender) sendChanges(view catalog.View, sendPosition bool) (more bool, err error) {
 	sizeDivisor := s.sizeDivisor
 	if view.IsPartial() {
 		// The changes of a partial catalog can't be split, so they get the full size.
@@ -503,9 +525,10 @@ func sameFreezes(a, b []*catalogv1.Freeze) bool {
 // has most of their content.
 func (s *childSender) sendResyncPart(view catalog.View) error {
 	if !s.feed.Resume(view) {
-		if s.offer.demand != s.granted {
-			// The offer still has the demand of a resync that can't be continued. The next call begins a new
-			// resync, with a view of the current demand.
+		// The offer points to s.granted, except while it keeps the demand of a resync from an earlier stream.
+		if keepsEarlierDemand := s.offer.demand != s.granted; keepsEarlierDemand {
+			// That resync can't be continued, and view was made for its demand. The next call begins a new resync,
+			// with a view of the current demand.
 			s.offer.setDemand(s.granted)
 			return nil
 		}
@@ -525,11 +548,12 @@ func (s *childSender) sendResyncPart(view catalog.View) error {
 		Partial:    view.IsPartial(),
 	}
 
-	// Send manifests with the newest changes, and with every part of a resync that leaves out what the child
-	// has (Difference) or does not keep (Partial). But send none to a child that takes the catalog of a
-	// restored headquarters: all records are new to that child, yet it already has their manifests.
-	replacesCatalog := s.hasAcceptedEpoch(s.epoch)
+	// The child probably lacks the content of the newest changes. The same goes for every part of a resync that
+	// leaves out what the child has (Difference) or does not keep (Partial).
 	needsManifests := part.Newest || part.Difference || msg.Partial
+	// But to a child that takes the catalog of a restored headquarters, all records are new, although it already
+	// has their manifests.
+	replacesCatalog := s.hasAcceptedEpoch(s.epoch)
 	if needsManifests && !replacesCatalog {
 		msg.Manifests = s.unsentManifests(part.Records)
 	}

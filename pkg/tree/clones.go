@@ -134,10 +134,8 @@ func (l *leadership) reportClones() string {
 	return ownReason
 }
 
-// refuseClone returns an error if the caller claims to be a site at whose address another agent answers.
-//
-// A leader also reports the two agents as clones, but only when the same caller calls again later. A single
-// hello may come from an agent that has ended since.
+// refuseClone returns an error if the caller claims to be a site at whose address another agent answers. A leader
+// also records the call as evidence of a clone.
 func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 	originalAddr, found := n.findOriginal(ctx, hello)
 	if !found {
@@ -148,23 +146,30 @@ func (n *Node) refuseClone(ctx context.Context, hello *treev1.RaftHello) error {
 	reason := describeClones(n.cfg.Group, claimant{site: hello.GetSite(), addr: originalAddr}, caller)
 
 	if l := n.leadership.Load(); l != nil {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		evidence := l.clones[hello.GetSite()]
-		now := time.Now()
-		switch {
-		case evidence.firstCall.IsZero() || evidence.callerRun != hello.GetRun():
-			// This is the first call of this process, so the clone is only suspected.
-			evidence.callerRun = hello.GetRun()
-			evidence.firstCall = now
-			l.clones[hello.GetSite()] = evidence
-		case now.Sub(evidence.firstCall) > n.cfg.Timeouts.Heartbeat:
-			// The same process has called again later, so both agents run.
-			l.noteClone(hello.GetSite(), reason, now.Add(n.cfg.Timeouts.Grace))
-		}
+		l.noteCallOfClone(hello, reason)
 	}
-
 	return refused("%s: stop one of them", reason)
+}
+
+// noteCallOfClone records a call from an agent whose site has another agent too. It reports the two as clones only
+// when the same caller calls again later, because a single hello may come from an agent that has ended since.
+func (l *leadership) noteCallOfClone(hello *treev1.RaftHello, reason string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	site := hello.GetSite()
+	evidence := l.clones[site]
+	now := time.Now()
+	switch {
+	case evidence.firstCall.IsZero() || evidence.callerRun != hello.GetRun():
+		// This is the first call of this process, so the clone is only suspected.
+		evidence.callerRun = hello.GetRun()
+		evidence.firstCall = now
+		l.clones[site] = evidence
+	case now.Sub(evidence.firstCall) > l.node.cfg.Timeouts.Heartbeat:
+		// The same process has called again later, so both agents run.
+		l.noteClone(site, reason, now.Add(l.node.cfg.Timeouts.Grace))
+	}
 }
 
 // findOriginal reports whether an agent other than the caller runs as the caller's site, and returns its raft
@@ -272,35 +277,54 @@ func (l *leadership) noteAck(from *child, ack *treev1.Ack) {
 	}
 
 	// With three agents, only the first proved rival is reported, so that the reason does not change.
-	isCloneReported := false
+	hasSeenProved := false
 	for _, rival := range newest.rivals {
-		switch {
-		case rival.confirmedHeartbeat <= rival.roundStart:
-			// The rival has confirmed no heartbeat of this round.
-		case newest.confirmedHeartbeat > rival.roundStart:
-			// Both streams have confirmed one, so the next round begins.
-			rival.roundStart = l.heartbeatCount.Load()
-			rival.aheadSince = time.Time{}
-			rival.rounds++
-			if !rival.isProved(newest) || isCloneReported {
-				break // leaves only the switch
-			}
-			reason := describeClones(newest.group, rival.claimant, newest.claimant)
-			l.noteClone(newest.group, reason, time.Now().Add(l.node.cfg.Timeouts.Grace))
-			// If more groups are attached to the rival, make it attach again, so that it reports for the group.
-			// Otherwise those groups would look unreachable.
-			if rival.childCount > newest.childCount {
-				rival.stream.cancel(errRivalMustReattach)
-			}
-		case rival.aheadSince.IsZero():
-			// Only the rival has confirmed one so far. The newest stream gets some time to follow.
-			rival.aheadSince = time.Now()
-		case !rival.isProved(newest) && time.Since(rival.aheadSince) > l.node.cfg.Timeouts.Call:
-			// Only the rival confirms heartbeats, so the agent of the newest stream has ended. Make the rival attach
-			// again, so that it takes that place.
-			rival.stream.cancel(errRivalMustReattach)
+		roundEnded := l.advanceRound(rival, newest)
+		if !rival.isProved(newest) || hasSeenProved {
+			continue
 		}
-		isCloneReported = isCloneReported || rival.isProved(newest)
+		hasSeenProved = true
+		if roundEnded {
+			l.reportRival(rival, newest)
+		}
+	}
+}
+
+// advanceRound compares the heartbeats that a rival and the newest stream have confirmed, and reports whether that
+// ends a round. The caller must hold l.mu.
+func (l *leadership) advanceRound(r *rival, newest *child) (roundEnded bool) {
+	rivalConfirmed := r.confirmedHeartbeat > r.roundStart
+	newestConfirmed := newest.confirmedHeartbeat > r.roundStart
+	if !rivalConfirmed {
+		return false
+	}
+	if newestConfirmed {
+		r.roundStart = l.heartbeatCount.Load()
+		r.aheadSince = time.Time{}
+		r.rounds++
+		return true
+	}
+
+	if r.aheadSince.IsZero() {
+		// The newest stream gets some time to follow.
+		r.aheadSince = time.Now()
+	} else if !r.isProved(newest) && time.Since(r.aheadSince) > l.node.cfg.Timeouts.Call {
+		// Only the rival confirms heartbeats, so the agent of the newest stream has ended. Make the rival attach
+		// again, so that it takes that place.
+		r.stream.cancel(errRivalMustReattach)
+	}
+	return false
+}
+
+// reportRival reports the agents of a proved rival and of the newest stream as clones. The caller must hold l.mu.
+func (l *leadership) reportRival(r *rival, newest *child) {
+	reason := describeClones(newest.group, r.claimant, newest.claimant)
+	l.noteClone(newest.group, reason, time.Now().Add(l.node.cfg.Timeouts.Grace))
+
+	// If more groups are attached to the rival, make it attach again, so that it reports for the group. Otherwise
+	// those groups would look unreachable.
+	if r.childCount > newest.childCount {
+		r.stream.cancel(errRivalMustReattach)
 	}
 }
 

@@ -272,6 +272,13 @@ func Check(cfg Config) error {
 
 // validateAndSetDefaults checks the configuration and fills in defaults. Its error lists everything that is wrong.
 func (c *Config) validateAndSetDefaults() error {
+	err := c.validate()
+	c.setDefaults()
+	return err
+}
+
+// validate returns an error that lists everything that is wrong with the configuration, or nil.
+func (c *Config) validate() error {
 	var errs []error
 	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 
@@ -299,13 +306,6 @@ func (c *Config) validateAndSetDefaults() error {
 		addError("raft.listen is missing: the group has %d members", len(c.Members))
 	}
 
-	if c.RaftAdvertise == "" {
-		c.RaftAdvertise = c.defaultRaftAdvertise()
-	}
-	if c.Members[c.Site] == "" && len(c.Members) == 1 {
-		c.Members = map[string]string{c.Site: c.RaftAdvertise}
-	}
-
 	switch parents := len(c.Parents) + len(c.FallbackParents); {
 	case c.isHeadquarters() && parents > 0:
 		addError("fabric.parents: group %s is headquarters and has none; a group below is named by its path, such "+
@@ -323,6 +323,18 @@ func (c *Config) validateAndSetDefaults() error {
 			addError("subscribe: %w", err)
 		}
 	}
+	return errors.Join(errs...)
+}
+
+// setDefaults fills in the fields that are not set.
+func (c *Config) setDefaults() {
+	if c.RaftAdvertise == "" {
+		c.RaftAdvertise = c.defaultRaftAdvertise()
+	}
+	// The only member of a group may leave out its address. The map is replaced, because it belongs to the caller.
+	if c.Members[c.Site] == "" && len(c.Members) == 1 {
+		c.Members = map[string]string{c.Site: c.RaftAdvertise}
+	}
 
 	if c.SnapshotBytes <= 0 {
 		c.SnapshotBytes = DefaultSnapshotBytes
@@ -338,8 +350,6 @@ func (c *Config) validateAndSetDefaults() error {
 		c.DialTunnel = c.Dial
 	}
 	c.Timeouts = c.Timeouts.withDefaults()
-
-	return errors.Join(errs...)
 }
 
 // defaultRaftAdvertise returns the address to use if RaftAdvertise is empty.

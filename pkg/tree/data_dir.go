@@ -25,12 +25,7 @@ var ErrInUse = errors.New("an agent uses this directory")
 // error is ErrInUse if an agent has the log open. MembersIn does not change the directory.
 func MembersIn(dataDir string) (sites map[string]string, err error) {
 	dir := filepath.Join(dataDir, "raft")
-	var conf raft.Configuration
-	err = raftio.Check(dir, logContent)
-	if err == nil {
-		conf, err = storedConfiguration(dir)
-	}
-
+	conf, err := checkedConfiguration(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
@@ -46,6 +41,14 @@ func MembersIn(dataDir string) (sites map[string]string, err error) {
 		sites[incarnation] = site
 	}
 	return sites, nil
+}
+
+// checkedConfiguration checks the raft log in a directory, and then returns its storedConfiguration.
+func checkedConfiguration(dir string) (raft.Configuration, error) {
+	if err := raftio.Check(dir, logContent); err != nil {
+		return raft.Configuration{}, err
+	}
+	return storedConfiguration(dir)
 }
 
 // storedConfiguration returns the last raft configuration in the log of a directory. If the log has none, it
@@ -67,38 +70,63 @@ func storedConfiguration(dir string) (conf raft.Configuration, err error) {
 	}
 	defer log.Close()
 
-	first, err := log.FirstIndex()
+	entry, err := lastConfigurationEntry(log)
 	if err != nil {
 		return conf, err
+	}
+	if entry == nil {
+		return newestSnapshotConfiguration(dir)
+	}
+	return raft.DecodeConfiguration(entry.Data), nil
+}
+
+// lastConfigurationEntry returns the last entry of the log that has a configuration, or nil if there is none.
+func lastConfigurationEntry(log raft.LogStore) (*raft.Log, error) {
+	first, err := log.FirstIndex()
+	if err != nil {
+		return nil, err
 	}
 	last, err := log.LastIndex()
 	if err != nil {
-		return conf, err
+		return nil, err
 	}
+
+	// Both indexes are 0 if the log is empty.
 	for i := last; i >= first && i > 0; i-- {
 		var entry raft.Log
 		if err := log.GetLog(i, &entry); err != nil {
-			return conf, err
+			return nil, err
 		}
 		if entry.Type == raft.LogConfiguration {
-			return raft.DecodeConfiguration(entry.Data), nil
+			return &entry, nil
 		}
+	}
+	return nil, nil
+}
+
+// newestSnapshotConfiguration returns the configuration of the newest snapshot that is finished and readable. The
+// configuration is empty if there is no such snapshot.
+func newestSnapshotConfiguration(dir string) (raft.Configuration, error) {
+	files, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "meta.json"))
+	if err != nil {
+		return raft.Configuration{}, err
 	}
 
-	// The log has no configuration, so look in the snapshots. Unreadable and unfinished snapshots are skipped.
-	files, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "meta.json"))
-	newestIndex := uint64(0)
+	var newest raft.SnapshotMeta
 	for _, file := range files {
-		var meta raft.SnapshotMeta
 		data, err := os.ReadFile(file)
-		if err == nil {
-			err = json.Unmarshal(data, &meta)
+		if err != nil {
+			continue
 		}
+		var meta raft.SnapshotMeta
+		if err := json.Unmarshal(data, &meta); err != nil {
+			continue
+		}
+		// The name of a snapshot's directory ends in ".tmp" while raft writes it.
 		isFinished := filepath.Ext(filepath.Dir(file)) != ".tmp"
-		if err == nil && isFinished && meta.Index > newestIndex {
-			conf = meta.Configuration
-			newestIndex = meta.Index
+		if isFinished && meta.Index > newest.Index {
+			newest = meta
 		}
 	}
-	return conf, err
+	return newest.Configuration, nil
 }

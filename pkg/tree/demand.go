@@ -35,6 +35,7 @@ func (n *Node) demand() *catalogv1.Scope {
 
 // demandOf returns the group's demand according to a snapshot, and reports whether it fits.
 func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
+	// The result is cached. inputs lists the parts of the snapshot on which it depends.
 	inputs := []any{snap.Settings(), snap.GroupConfigs(), snap.Level()}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)
@@ -122,6 +123,26 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 
 	snap := l.node.Catalog()
 	stored, _ := snap.Group(hello.GetGroup())
+	group := l.groupFromHello(snap, stored, hello)
+
+	changes, refusal := l.makeRoomForDemand(snap, group)
+	if refusal != nil {
+		return l.refuseDemand(ctx, snap, stored, group, refusal)
+	}
+	if !proto.Equal(stored, group) {
+		changes = append(changes, setGroup(group))
+	}
+	if err := l.proposeAll(ctx, changes); err != nil {
+		return fmt.Errorf("storing group %s: %w", hello.GetGroup(), err)
+	}
+	return nil
+}
+
+// groupFromHello returns the entry that the catalog should have for the sender of a hello. stored is its current
+// entry, or nil.
+func (l *leadership) groupFromHello(
+	snap *catalog.Snapshot, stored *catalogv1.Group, hello *treev1.Hello,
+) *catalogv1.Group {
 	// The hello gives the labels and the demand, which Cut limits to the repositories that headquarters
 	// grants. The other fields keep their stored values.
 	group := &catalogv1.Group{
@@ -143,14 +164,18 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 	if isNewGroup && subscribedByHeadquarters {
 		group.Demand = stored.GetDemand()
 	}
-	group.Leftovers = l.leftoversOf(stored, group)
 
-	changes, refusal := l.makeRoomForDemand(snap, group)
+	// The leftovers are the repositories in which the group may still have tags that are no longer updated.
+	group.Leftovers = l.leftoversOf(stored, group)
+	return group
+}
+
+// refuseDemand records that a child's demand does not fit. It returns refusal, unless the group can't be stored.
+func (l *leadership) refuseDemand(
+	ctx context.Context, snap *catalog.Snapshot, stored, group *catalogv1.Group, refusal error,
+) error {
+	var changes []*catalogv1.Change
 	switch {
-	case refusal == nil:
-		if !proto.Equal(stored, group) {
-			changes = append(changes, setGroup(group))
-		}
 	case stored == nil:
 		// A refused group is stored too, so that it is listed with the reason.
 		changes = append(changes, setGroupWithoutDemand(group))
@@ -159,16 +184,13 @@ func (l *leadership) admitChild(ctx context.Context, hello *treev1.Hello) error 
 		// make the parent refuse this whole group.
 		changes = append(changes, setGroupWithoutDemand(group))
 	}
-
 	if err := l.proposeAll(ctx, changes); err != nil {
-		return fmt.Errorf("storing group %s: %w", hello.GetGroup(), err)
+		return fmt.Errorf("storing group %s: %w", group.Path, err)
 	}
 
-	if refusal != nil {
-		isNew := l.table.MarkRefused(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error())
-		if isNew {
-			l.node.log.Warn("refused a group", "child", group.Path, "error", refusal)
-		}
+	isNew := l.table.MarkRefused(&catalogv1.Group{Path: group.Path, Labels: group.Labels}, refusal.Error())
+	if isNew {
+		l.node.log.Warn("refused a group", "child", group.Path, "error", refusal)
 	}
 	return refusal
 }
@@ -190,32 +212,11 @@ func (l *leadership) proposeAll(ctx context.Context, changes []*catalogv1.Change
 // It returns at most limit such updates. If all groups are up to date but this group's demand does not fit, it
 // returns changes that drop the demands of absent groups.
 func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []*catalogv1.Change) {
-	node := l.node
-
-	// acceptedDemands has the stored demands, and the new ones that fit. It is filled on its first use.
-	var acceptedDemands demands
-	// tryDemand reports whether a group's new demand fits, and if so, puts it into acceptedDemands.
-	// Headquarters has no parent, so any demand fits there.
-	tryDemand := func(g *catalogv1.Group) bool {
-		if node.cfg.isHeadquarters() {
-			return true
-		}
-		if acceptedDemands == nil {
-			acceptedDemands = node.demands(snap)
-		}
-		before := acceptedDemands[g.Path]
-		acceptedDemands[g.Path] = g.Demand
-		if acceptedDemands.fits() {
-			return true
-		}
-		acceptedDemands[g.Path] = before
-		return false
-	}
-
-	for _, g := range l.table.GroupsBelow(node.cfg.Group) {
+	room := demandRoom{node: l.node, snap: snap}
+	for _, g := range l.table.GroupsBelow(l.node.cfg.Group) {
 		stored, _ := snap.Group(g.Path)
 		g.Demand = snap.Cut(g.Path, g.Demand)
-		if !proto.Equal(stored.GetDemand(), g.Demand) && !tryDemand(g) {
+		if !proto.Equal(stored.GetDemand(), g.Demand) && !room.tryAccept(g) {
 			// The new demand does not fit, so keep the stored one. admitChild refuses the child when it attaches again
 			// with the new demand.
 			g.Demand = stored.GetDemand()
@@ -230,18 +231,51 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 		changes = append(changes, setGroup(g))
 	}
 
-	inGracePeriod := time.Since(l.began) < node.cfg.Timeouts.Grace
-	if len(changes) > 0 || node.cfg.isHeadquarters() || inGracePeriod {
+	if len(changes) > 0 {
 		return changes
 	}
+	return l.dropExcessDemands(snap)
+}
 
-	// Drop the demands of absent groups if the stored demands don't fit. That happens if an earlier version of
-	// fanout has accepted too many patterns. admitChild checks only the groups that attach again.
-	if !node.demandFits(snap) {
-		// The second result is not needed: if dropping does not help, dropDemands returns no changes.
-		const noExemptGroup, anyAbsence = "", 0
-		changes, _ = l.dropDemands(snap, node.demands(snap), noExemptGroup, anyAbsence)
+// demandRoom checks new demands one after another, so that those it accepts also fit together.
+type demandRoom struct {
+	node *Node
+	snap *catalog.Snapshot
+	// accepted has the stored demands, and the new ones that fit. It is filled on its first use.
+	accepted demands
+}
+
+// tryAccept accepts a group's new demand if it fits, and reports whether it does.
+func (r *demandRoom) tryAccept(g *catalogv1.Group) bool {
+	if r.node.cfg.isHeadquarters() {
+		return true // headquarters has no parent, so any demand fits
 	}
+	if r.accepted == nil {
+		r.accepted = r.node.demands(r.snap)
+	}
+
+	before := r.accepted[g.Path]
+	r.accepted[g.Path] = g.Demand
+	if r.accepted.fits() {
+		return true
+	}
+	r.accepted[g.Path] = before
+	return false
+}
+
+// dropExcessDemands returns the changes that drop the demands of absent groups, if the stored demands don't fit.
+// That happens if an earlier version of fanout has accepted too many patterns. admitChild does not repair it,
+// because it checks only the groups that attach again.
+func (l *leadership) dropExcessDemands(snap *catalog.Snapshot) []*catalogv1.Change {
+	node := l.node
+	// To a new leader, all groups look absent until they have had time to attach.
+	inGracePeriod := time.Since(l.began) < node.cfg.Timeouts.Grace
+	if node.cfg.isHeadquarters() || inGracePeriod || node.demandFits(snap) {
+		return nil
+	}
+
+	// If dropping does not help, dropDemands returns no changes.
+	changes, _ := l.dropDemands(snap, node.demands(snap), "" /* exemptGroup */, 0 /* minAbsence */)
 	return changes
 }
 
