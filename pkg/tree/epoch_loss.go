@@ -30,54 +30,84 @@ func (n *Node) EpochLoss(epoch string) string {
 	offered := l.attach.offered
 	l.attach.mu.Unlock()
 	if foreign == "" || foreign == snap.Position().GetEpoch() {
-		return ""
+		return "" // the parent offers no other epoch than the group's own
 	}
 	if epoch != "" && epoch != foreign {
-		return ""
+		return "" // the parent does not offer the epoch in question
 	}
 
-	// Collect the changes that the parent's catalog lacks. If the parent was restored from a backup of this
-	// group's epoch, savedRevision is the revision of that backup. Otherwise it is 0, so all changes are collected.
-	var lostRefs, movedRefs, lostPurges []string
+	losses := describeLostRecords(snap, offered)
+	losses = append(losses, describeLostAccess(snap, offered)...)
+	return strings.Join(losses, "; ")
+}
+
+// isRestored reports whether the parent's catalog was restored from a backup. Only then does its epoch have
+// ancestors, the earlier epochs that it continues.
+func (o offeredCatalog) isRestored() bool { return len(o.ancestors) > 0 }
+
+// recordLoss lists the changes of this group's catalog that the parent's catalog lacks.
+type recordLoss struct {
+	refs      []string // the refs whose records have changed
+	movedRefs []string // those of refs that have had another image before
+	purges    []string // the images that were purged (removed from all sites for good)
+}
+
+// findRecordLoss compares this group's catalog with the one that the parent offers.
+func findRecordLoss(snap *catalog.Snapshot, offered offeredCatalog) (lost recordLoss) {
+	// If the parent was restored from a backup of this group's epoch, savedRevision is the revision of that backup.
+	// Otherwise it is 0, so all changes count.
 	savedRevision := ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()
 	for rec := range snap.Since(savedRevision) {
 		if catalog.IsPurge(rec) {
 			image := purgedImage(snap, rec)
 			if image != "" && !slices.Contains(offered.purged, image) {
-				lostPurges = append(lostPurges, image)
+				lost.purges = append(lost.purges, image)
 			}
 			continue
 		}
 
 		ref := catalog.RefOf(rec).String()
-		lostRefs = append(lostRefs, ref)
+		lost.refs = append(lost.refs, ref)
 		if hasMoved(rec) {
-			movedRefs = append(movedRefs, ref)
+			lost.movedRefs = append(lost.movedRefs, ref)
 		}
 	}
+	return lost
+}
+
+// describeLostRecords returns one phrase for each kind of change that the group would lose.
+func describeLostRecords(snap *catalog.Snapshot, offered offeredCatalog) (losses []string) {
+	lost := findRecordLoss(snap, offered)
 
 	// If the parent was restored, sites of a high enough feature level keep their newer tags.
-	var losses []string
-	keepsTags := snap.Level() >= feature.Recovery && len(offered.ancestors) > 0
-	if len(lostRefs) > 0 && !keepsTags {
-		count := phrase.Count(len(lostRefs), "record")
-		losses = append(losses, fmt.Sprintf("%s (%s)", count, phrase.List(lostRefs, maxNamedLosses)))
+	keepsTags := snap.Level() >= feature.Recovery && offered.isRestored()
+	if len(lost.refs) > 0 && !keepsTags {
+		count := phrase.Count(len(lost.refs), "record")
+		losses = append(losses, fmt.Sprintf("%s (%s)", count, phrase.List(lost.refs, maxNamedLosses)))
 	}
-	if len(movedRefs) > 0 && !keepsTags {
+	if len(lost.movedRefs) > 0 && !keepsTags {
 		losses = append(losses,
-			"the current image of "+phrase.List(movedRefs, maxNamedLosses)+", which may go back to an older one")
+			"the current image of "+phrase.List(lost.movedRefs, maxNamedLosses)+", which may go back to an older one")
 	}
-	if len(lostPurges) > 0 {
-		losses = append(losses, "the purge of "+phrase.List(lostPurges, maxNamedLosses))
+	if len(lost.purges) > 0 {
+		losses = append(losses, "the purge of "+phrase.List(lost.purges, maxNamedLosses))
 	}
+	return losses
+}
 
+// describeLostAccess returns phrases for what the group would lose of its access table, which says who may do what.
+func describeLostAccess(snap *catalog.Snapshot, offered offeredCatalog) []string {
 	if offered.access != nil {
 		nextTable := keepNewerSettings(snap, offered.access, offered.ancestors)
-		losses = append(losses, lostAccess(snap.Access(), nextTable)...)
-	} else if snap.Access() != nil && len(offered.ancestors) == 0 {
-		losses = append(losses, "perhaps roles and revocations, since those of headquarters have not arrived yet")
+		return lostAccess(snap.Access(), nextTable)
 	}
-	return strings.Join(losses, "; ")
+
+	// The parent's table has not arrived, so the loss is not known. But after a restore, the group keeps its newer
+	// settings.
+	if snap.Access() != nil && !offered.isRestored() {
+		return []string{"perhaps roles and revocations, since those of headquarters have not arrived yet"}
+	}
+	return nil
 }
 
 // hasMoved reports whether an existing tag has had another image, which a backup may still have.

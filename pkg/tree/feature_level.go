@@ -1,6 +1,8 @@
 package tree
 
 import (
+	"github.com/hashicorp/raft"
+
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -18,18 +20,18 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 		return snap.Level()
 	}
 
-	levels := map[string]uint32{}
-	addLevels := func(members []*catalogv1.Member) {
-		for _, m := range members {
-			levels[string(serverID(m.Site, m.Incarnation))] = m.Level
-		}
+	// The report of a connected member replaces its level in the catalog. A server without an entry has level 0.
+	levels := map[raft.ServerID]uint32{}
+	for _, m := range snap.Members() {
+		levels[serverID(m.Site, m.Incarnation)] = m.Level
 	}
-	addLevels(snap.Members())
-	addLevels(l.connectedMembers())
+	for _, m := range l.connectedMembers() {
+		levels[serverID(m.Site, m.Incarnation)] = m.Level
+	}
 
-	lowest := levels[string(servers[0].ID)]
+	lowest := levels[servers[0].ID]
 	for _, s := range servers[1:] {
-		lowest = min(lowest, levels[string(s.ID)])
+		lowest = min(lowest, levels[s.ID])
 	}
 	return lowest
 }
@@ -58,8 +60,8 @@ func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
 
 // recordRejectedMember records in the group's health why a member can't follow this leader.
 //
-// It does nothing if the member is following now, for example after an upgrade. The refused request is then out
-// of date. A mark as unreachable would stay, because the member sends its health only once.
+// It does nothing if the member has connected again since it was refused, for example after an upgrade. The member
+// may have sent its health already, and then nothing would correct a mark as unreachable.
 func (l *leadership) recordRejectedMember(site string, reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

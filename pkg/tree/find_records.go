@@ -44,27 +44,40 @@ func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([
 		Reference:  reference,
 	}
 	return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) ([]*catalogv1.Record, error) {
-		conn, err := n.cfg.Dial(ctx, addr)
-		if err != nil {
-			return nil, err
-		}
-		resp, err := treev1.NewTreeServiceClient(conn).FindRecords(ctx, req)
-		if err != nil {
-			return nil, err
-		}
-
-		records := resp.GetRecords()[:min(len(resp.GetRecords()), maxFoundRecords)]
-		for _, rec := range records {
-			matchesReference := rec.GetTag() == reference || catalog.ValidDigest(reference)
-			if rec.GetRepository() != repository || !matchesReference {
-				return nil, message.Errorf("the record of another image")
-			}
-			if err := n.CheckRecord(rec); err != nil {
-				return nil, err
-			}
-		}
-		return records, nil
+		return n.findRecordsAt(ctx, addr, req)
 	})
+}
+
+// findRecordsAt sends a search to the agent at addr, and checks the records in its answer.
+func (n *Node) findRecordsAt(
+	ctx context.Context, addr string, req *treev1.FindRecordsRequest,
+) ([]*catalogv1.Record, error) {
+	conn, err := n.cfg.Dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := treev1.NewTreeServiceClient(conn).FindRecords(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+
+	records := firstRecords(resp.GetRecords(), maxFoundRecords)
+	for _, rec := range records {
+		// A search for a digest may find a record of any tag.
+		matchesReference := rec.GetTag() == req.GetReference() || catalog.ValidDigest(req.GetReference())
+		if rec.GetRepository() != req.GetRepository() || !matchesReference {
+			return nil, message.Errorf("the record of another image")
+		}
+		if err := n.CheckRecord(rec); err != nil {
+			return nil, err
+		}
+	}
+	return records, nil
+}
+
+// firstRecords returns at most limit records from the start of a list.
+func firstRecords(records []*catalogv1.Record, limit int) []*catalogv1.Record {
+	return records[:min(len(records), limit)]
 }
 
 // FindRecords implements the tree service. It answers Node.FindRecords of a site below with signed records. It
@@ -135,16 +148,20 @@ func (n *Node) searchRecords(
 		}
 	}
 	if len(found) > 0 || n.cfg.Manifests == nil {
-		return found[:min(len(found), maxFoundRecords)]
+		return firstRecords(found, maxFoundRecords)
 	}
+	return n.searchManifests(others, group, reference)
+}
 
-	// Then look in the manifests of the other images, the newest first. The caller parses the manifests
-	// itself, so a search in their text is exact enough.
+// searchManifests returns the candidates whose manifests for a group mention a digest. It sorts the candidates, and
+// searches the newest first.
+func (n *Node) searchManifests(candidates []*catalogv1.Record, group, digest string) (found []*catalogv1.Record) {
+	// Whoever gets the records parses their manifests, so a search in the text is exact enough.
 	mentionsDigest := func(m *transferv1.Manifest) bool {
-		return m.GetDigest() == reference || bytes.Contains(m.GetContent(), []byte(reference))
+		return m.GetDigest() == digest || bytes.Contains(m.GetContent(), []byte(digest))
 	}
-	slices.SortFunc(others, catalog.CompareAge)
-	for _, rec := range others[:min(len(others), maxSearchedImages)] {
+	slices.SortFunc(candidates, catalog.CompareAge)
+	for _, rec := range firstRecords(candidates, maxSearchedImages) {
 		if len(found) >= maxFoundRecords {
 			break
 		}

@@ -34,7 +34,8 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	for ctx.Err() == nil {
 		site, raftAddr := n.leader(r)
 		if site == "" || site == n.cfg.Site {
-			// The group has no leader, or this member is the leader. Wait until that may have changed.
+			// The group has no leader, or this member is the leader. Wait until that may have changed: first for the
+			// end of this member's own term, if any, and then for a new roster or one interval.
 			if term, isLeader := n.RootContext(ctx); isLeader {
 				<-term.Done()
 			}
@@ -67,18 +68,11 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 }
 
 // followOnce opens one stream to the leader, which is the given site, and serves it until it ends. It returns
-// the reason. The stream goes to the leader's fabric address (its gRPC server). If that is not known yet,
-// followOnce first asks for it at raftAddr.
+// the reason.
 func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr string) error {
-	addr := n.leaderAddr()
-	if addr == "" {
-		id, err := n.identifyAt(ctx, raftAddr, site)
-		if err != nil {
-			return fmt.Errorf("asking the root for its fabric address: %w", err)
-		}
-		addr = id.GetFabricAddress()
-		n.identifiedLeader.Store(&identifiedLeader{site, raftAddr, addr})
-		n.rosterChanged.Notify()
+	addr, err := n.resolveLeaderAddr(ctx, site, raftAddr)
+	if err != nil {
+		return err
 	}
 
 	live := newLiveStream(ctx)
@@ -100,35 +94,65 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	wg.Go(func() { n.watchLeader(live, r, site) })
 	wg.Go(func() { n.reportToLeader(live.ctx, stream, interval) })
 
-	for first := true; ; first = false {
+	isAuthorized := false
+	for {
 		resp, err := stream.Recv()
 		if err != nil {
+			// If this side has cancelled the stream, the cause explains more than the error of gRPC.
 			if cause := context.Cause(live.ctx); cause != nil {
 				return cause
 			}
 			return err
 		}
 		// The leader's identity is checked once, before anything that it has sent is used.
-		if first {
+		if !isAuthorized {
 			if err := n.cfg.AuthorizePeer(stream.Context(), n.cfg.Group, site); err != nil {
 				return refused("root %s at %s: %v", site, addr, err)
 			}
+			isAuthorized = true
 		}
 
 		live.touch()
-		n.removedByPeer.Store(false)
+		n.removedByPeer.Store(false) // the leader serves this member, so it was not removed
 		n.lag.update(resp.GetLastIndex(), r.LastIndex())
-		if roster := resp.GetRoster(); roster != nil && !proto.Equal(n.lastRoster.Load(), roster) {
-			if err := checkRoster(roster); err != nil {
-				return err
-			}
-			n.trust.receive(roster.GetTrust())
-			n.learnFromLeader(roster)
-			n.lastRoster.Store(roster)
-			n.metrics.head.Set(float64(roster.GetHead()))
-			n.rosterChanged.Notify()
+		if err := n.adoptRoster(resp.GetRoster()); err != nil {
+			return err
 		}
 	}
+}
+
+// resolveLeaderAddr returns the fabric address (the gRPC server) of the leader, which is the given site. If that is
+// not known yet, it asks for it at raftAddr, and remembers the answer.
+func (n *Node) resolveLeaderAddr(ctx context.Context, site, raftAddr string) (string, error) {
+	if addr := n.leaderAddr(); addr != "" {
+		return addr, nil
+	}
+
+	id, err := n.identifyAt(ctx, raftAddr, site)
+	if err != nil {
+		return "", fmt.Errorf("asking the root for its fabric address: %w", err)
+	}
+	addr := id.GetFabricAddress()
+	n.identifiedLeader.Store(&identifiedLeader{site, raftAddr, addr})
+	n.rosterChanged.Notify()
+	return addr, nil
+}
+
+// adoptRoster checks and stores a roster from the leader. It does nothing if the roster is nil or has not changed.
+func (n *Node) adoptRoster(roster *treev1.Roster) error {
+	if roster == nil || proto.Equal(n.lastRoster.Load(), roster) {
+		return nil
+	}
+	if err := checkRoster(roster); err != nil {
+		return err
+	}
+
+	n.trust.receive(roster.GetTrust())
+	n.learnFromLeader(roster)
+	n.lastRoster.Store(roster)
+	n.metrics.head.Set(float64(roster.GetHead()))
+	n.rosterChanged.Notify()
+	return nil
 }
 
 // reportToLeader sends this member's health on a stream to the leader, at least once in each interval. It adds
@@ -220,15 +244,7 @@ func (l *leadership) serveFollower(
 		return err
 	}
 
-	// The new stream replaces an earlier stream of the same site.
-	added := &follower{member: member, source: l.table.Join(l.node.cfg.Group, member.GetSite()), stream: live}
-	l.mu.Lock()
-	old := l.followers[member.Site]
-	l.followers[member.Site] = added
-	l.mu.Unlock()
-	if old != nil {
-		old.stream.cancel(errReplaced)
-	}
+	added := l.addFollower(member, live)
 	defer l.removeFollower(added, member.Site)
 	l.wake.Notify()
 
@@ -236,7 +252,7 @@ func (l *leadership) serveFollower(
 	defer wg.Wait()
 	// The stream ends with err as its cause, which the member receives.
 	defer func() { live.cancel(err) }()
-	// A standby is far away, so its stream may be silent for longer than that of other members.
+	// A standby (a member that never votes) is far away, so its stream may be silent for longer.
 	_, silence := l.node.cfg.Timeouts.followerTiming(member.GetStandby())
 	live.extendedSilence.Store(int64(silence))
 	wg.Go(func() { live.cancel(l.sendRosters(live.ctx, member.GetStandby(), stream)) })
@@ -245,32 +261,53 @@ func (l *leadership) serveFollower(
 	for {
 		live.touch()
 		l.table.NoteContact(added.source)
-
-		if next := req.GetMember(); next != nil {
-			if next.GetSite() != member.Site {
-				return message.Errorf("the stream of %s speaks of %s", member.Site, next.GetSite())
-			}
-			l.mu.Lock()
-			added.member = next
-			l.mu.Unlock()
-			l.wake.Notify()
+		if err := l.applyFollowRequest(added, member.Site, req); err != nil {
+			return err
 		}
-		if sums := req.GetChecksums(); sums != nil {
-			l.mu.Lock()
-			added.checksums = sums
-			l.mu.Unlock()
-			l.wake.Notify()
-		}
-		if u := req.GetHealth(); u != nil {
-			if _, err := l.table.Merge(added.source, u); err != nil {
-				return err
-			}
-		}
-
 		if req, err = stream.Recv(); err != nil {
 			return err
 		}
 	}
+}
+
+// addFollower registers the stream of a member, and ends an earlier stream of the same site.
+func (l *leadership) addFollower(member *catalogv1.Member, live *liveStream) *follower {
+	added := &follower{member: member, source: l.table.Join(l.node.cfg.Group, member.GetSite()), stream: live}
+	l.mu.Lock()
+	old := l.followers[member.Site]
+	l.followers[member.Site] = added
+	l.mu.Unlock()
+
+	if old != nil {
+		old.stream.cancel(errReplaced)
+	}
+	return added
+}
+
+// applyFollowRequest records the parts that a follower's message has: its description, its checksums and its
+// health. site is the name under which the follower was authorized.
+func (l *leadership) applyFollowRequest(f *follower, site string, req *treev1.FollowRequest) error {
+	if member := req.GetMember(); member != nil {
+		if member.GetSite() != site {
+			return message.Errorf("the stream of %s speaks of %s", site, member.GetSite())
+		}
+		l.mu.Lock()
+		f.member = member
+		l.mu.Unlock()
+		l.wake.Notify()
+	}
+	if sums := req.GetChecksums(); sums != nil {
+		l.mu.Lock()
+		f.checksums = sums
+		l.mu.Unlock()
+		l.wake.Notify()
+	}
+	if update := req.GetHealth(); update != nil {
+		if _, err := l.table.Merge(f.source, update); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkMember returns an error if a member's description is malformed, or if the caller in ctx may not act as
@@ -334,6 +371,7 @@ func (l *leadership) sendRosters(
 			return context.Cause(ctx)
 		case <-tick.C:
 		case <-changed:
+			// Wait a moment, so that changes in quick succession are sent together.
 			if !pause(ctx, l.node.cfg.Timeouts.Settle/4) {
 				return errors.New("stream ended")
 			}
