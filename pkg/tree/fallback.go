@@ -8,9 +8,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// watchFallbackSetting watches the key "fallback" of the Group documents, with which headquarters lets this
-// group use the group above its parent as a fallback parent. It copies the value to the file of known
-// addresses, so that it also applies while this member has no catalog. It returns when ctx ends.
+// A fallback parent is a group further up, to which this group attaches while its own parent does not answer. Its
+// addresses are either configured, or learned from other agents. Learned addresses are used only if headquarters
+// allows that, with the key "fallback" in its Group documents (the settings that it has for groups).
+
+// watchFallbackSetting copies the key "fallback" to the file of known addresses whenever it may have changed, so
+// that it also applies while this member has no catalog. It returns when ctx ends, or at once if the group's parent
+// has no group above it.
 func (n *Node) watchFallbackSetting(ctx context.Context) {
 	if !groupconfig.HasGrandparent(n.cfg.Group) {
 		return
