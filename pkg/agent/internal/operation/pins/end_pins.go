@@ -22,56 +22,68 @@ func (p *Pinner) EndPins(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 
-	// seen is the position of the catalog at the last check. After a change of the catalog, only the newer
-	// records are checked. Setting seen to nil causes a check of all records.
-	var seen *catalogv1.Position
-	// No pin ends before nextCheck. It is zero if no pin has an end.
-	var nextCheck time.Time
+	var scan pinScan
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
 		case <-timer.C:
-			seen = nil
+			scan.position = nil // any pin may be due now, so start over
 		}
 
-		snap := p.Node.Catalog()
-		// Check all records if the epoch has changed, or if seen is nil. A full check computes nextCheck
-		// again.
-		if seen.GetEpoch() != snap.Position().GetEpoch() {
-			seen = nil
-			nextCheck = time.Time{}
-		}
-
-		// Read only the marked records. They include all pins, and leave out most other records.
-		for rec := range snap.MarkedSince(seen.GetRevision()) {
-			at, hasEnd := p.endIfDue(ctx, rec)
-			if !hasEnd {
-				continue
-			}
-			if nextCheck.IsZero() || at.Before(nextCheck) {
-				nextCheck = at
-			}
-		}
-
-		seen = snap.Position()
-		if !nextCheck.IsZero() {
-			timer.Reset(p.Env.Pause(nextCheck))
+		scan = p.continueScan(ctx, scan)
+		if !scan.nextCheck.IsZero() {
+			timer.Reset(p.Env.Pause(scan.nextCheck))
 		}
 	}
 }
 
-// endIfDue ends a pin whose time has passed. hasEnd reports whether the record is still a pin with a time
-// limit afterwards. In that case, nextCheck is the time at which to call endIfDue again.
-func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck time.Time, hasEnd bool) {
-	until := catalog.PinnedUntil(rec)
-	// Believed is the current time, except that it stands still while this machine's clock is in doubt.
-	if until == nil || p.Env.Believed().Before(until.AsTime()) {
-		return until.AsTime(), until != nil
+// pinScan is the progress of EndPins through the catalog.
+type pinScan struct {
+	// position is how far the records have been checked. It is nil at the start.
+	position *catalogv1.Position
+	// nextCheck is the earliest time at which a checked pin needs attention. It is zero if none of them ends.
+	nextCheck time.Time
+}
+
+// continueScan checks the records that have changed since the scan's position, and ends the pins among them
+// that are due. It returns the new progress.
+func (p *Pinner) continueScan(ctx context.Context, scan pinScan) pinScan {
+	snap := p.Node.Catalog()
+	// A position is valid only in its own epoch of the catalog. A nil position has no epoch.
+	if scan.position.GetEpoch() != snap.Position().GetEpoch() {
+		scan = pinScan{}
 	}
 
-	if p.Node.IsRoot() {
+	// The catalog marks pins and a few other rare kinds of records, so that the rest need not be read.
+	for rec := range snap.MarkedSince(scan.position.GetRevision()) {
+		at, needsCheck := p.endIfDue(ctx, rec)
+		if !needsCheck {
+			continue
+		}
+		if scan.nextCheck.IsZero() || at.Before(scan.nextCheck) {
+			scan.nextCheck = at
+		}
+	}
+
+	scan.position = snap.Position()
+	return scan
+}
+
+// endIfDue ends a pin whose time has passed. If the record is still a pin with a time limit afterwards, it
+// returns the time at which to check it again, and true.
+func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck time.Time, needsCheck bool) {
+	until := catalog.PinnedUntil(rec)
+	if until == nil {
+		return time.Time{}, false
+	}
+	// Believed is the current time, except that it stands still while this machine's clock is in doubt.
+	if p.Env.Believed().Before(until.AsTime()) {
+		return until.AsTime(), true
+	}
+
+	if isLeader := p.Node.IsRoot(); isLeader {
 		const noOrigin = "" // the deletion was not found in the registry of any site
 		const actor = "the end of its time"
 		_, err := p.Publisher.Unpublish(ctx, catalog.RefOf(rec), rec, noOrigin, actor)
@@ -84,7 +96,6 @@ func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (nextCheck
 		}
 	}
 
-	// The pin is due but still exists: this member is not the leader, or unpublishing has failed. Try again
-	// later.
+	// The pin is due but still exists: this member is not the leader, or unpublishing has failed.
 	return p.Env.Now().Add(endRetryInterval), true
 }

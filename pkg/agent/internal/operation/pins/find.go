@@ -33,7 +33,6 @@ import (
 func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin catalog.Ref) (catalog.Target, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
 
-	// Place 1: the records.
 	image, isCurrent, former := searchRecords(snap, pin.Repository, digest)
 	if isCurrent {
 		return image, nil
@@ -43,30 +42,10 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 		return catalog.Target{}, status.Errorf(codes.FailedPrecondition, "%s was purged, and can't be pinned", pin)
 	}
 
-	// Place 2: ask this site's registry, and then the other members of headquarters, until a registry has the
-	// image.
-	image, readErr := r.ReadImage(ctx, pin)
-	for _, member := range r.Node.Roster().Members {
-		if image.Descriptor == nil && member.Site != r.Config.Site {
-			var err error
-			image, err = r.readImageAt(ctx, member.Site, pin)
-			readErr = cmp.Or(readErr, err)
-		}
-	}
-
-	// Place 3: the sites below may still have an image or a referrer that headquarters has lost.
-	if image.Descriptor == nil && former.record != nil {
-		image.Descriptor = r.findBelow(ctx, former.record, digest)
-		if former.onlyInHistory {
-			r.unknownReferrers.Store(pin, true)
-		}
-	}
-	// Even if headquarters has the image, it may have lost some of the referrers.
-	for _, d := range former.referrers {
-		same := func(x *catalogv1.Descriptor) bool { return x.GetDigest() == d.GetDigest() }
-		if !slices.ContainsFunc(image.Referrers, same) && r.findBelow(ctx, former.record, d.GetDigest()) != nil {
-			image.Referrers = append(image.Referrers, d)
-		}
+	// An error of one registry matters only if the image is found nowhere else.
+	image, readErr := r.readImageAtHeadquarters(ctx, pin)
+	if former.record != nil {
+		image = r.completeFromBelow(ctx, pin, image, former)
 	}
 
 	switch {
@@ -80,6 +59,49 @@ func (r *Request) findImage(ctx context.Context, snap *catalog.Snapshot, pin cat
 	}
 	return image, status.Errorf(codes.NotFound, "no registry of headquarters that answers has %s; push it first%s", pin,
 		overview.HostHint(pin))
+}
+
+// readImageAtHeadquarters asks this site's registry for the image of a pin, and then the other members, until
+// one has it. The image has no descriptor if none has it. firstErr is the first error of any member that was
+// asked, even if a later one has the image.
+func (r *Request) readImageAtHeadquarters(ctx context.Context, pin catalog.Ref) (image catalog.Target, firstErr error) {
+	image, firstErr = r.ReadImage(ctx, pin)
+	for _, member := range r.Node.Roster().Members {
+		if image.Descriptor != nil {
+			break
+		}
+		if member.Site == r.Config.Site {
+			continue
+		}
+		var err error
+		image, err = r.readImageAt(ctx, member.Site, pin)
+		firstErr = cmp.Or(firstErr, err)
+	}
+	return image, firstErr
+}
+
+// completeFromBelow adds to image what headquarters has lost and the sites below still have. That may be the
+// image itself, or some of its referrers.
+func (r *Request) completeFromBelow(
+	ctx context.Context, pin catalog.Ref, image catalog.Target, former formerImage,
+) catalog.Target {
+	if image.Descriptor == nil {
+		image.Descriptor = r.findBelow(ctx, former.record, catalog.PinnedDigest(pin.Tag))
+		if former.onlyInHistory {
+			r.unknownReferrers.Store(pin, true) // Note tells the caller
+		}
+	}
+
+	for _, referrer := range former.referrers {
+		same := func(d *catalogv1.Descriptor) bool { return d.GetDigest() == referrer.GetDigest() }
+		if slices.ContainsFunc(image.Referrers, same) {
+			continue
+		}
+		if r.findBelow(ctx, former.record, referrer.GetDigest()) != nil {
+			image.Referrers = append(image.Referrers, referrer)
+		}
+	}
+	return image
 }
 
 // formerImage is what the catalog remembers of an image that no tag or pin has any more.
@@ -217,12 +239,29 @@ func (p *Pinner) findBelow(ctx context.Context, former *catalogv1.Record, digest
 // be read are missing from the result.
 func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string {
 	imageOf := map[string]string{}
-	// pinned and others collect the digests that may be indexes, from pins and from all other records.
-	var pinned, others []string
-	for rec := range p.Node.Catalog().Repository(repo) {
-		for _, d := range imageDigests(rec) {
-			imageOf[d] = d
+	snap := p.Node.Catalog()
+	for rec := range snap.Repository(repo) {
+		for _, image := range imageDigests(rec) {
+			imageOf[image] = image
 		}
+	}
+
+	for _, index := range possibleIndexes(snap, repo) {
+		parts, _ := p.nestedManifests(ctx, repo, index)
+		for _, part := range parts {
+			if imageOf[part] == "" {
+				imageOf[part] = index
+			}
+		}
+	}
+	return imageOf
+}
+
+// possibleIndexes returns the current and earlier images of a repository that may be indexes. Pinned indexes
+// come first.
+func possibleIndexes(snap *catalog.Snapshot, repo string) []string {
+	var pinned, others []string
+	for rec := range snap.Repository(repo) {
 		switch {
 		case !slices.ContainsFunc(desired.Targets(rec), desired.IsIndex):
 			// No current image is an index. An earlier image may be one, since the history has no media types,
@@ -234,15 +273,7 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 			others = append(others, imageDigests(rec)...)
 		}
 	}
-
-	// The first index that contains a manifest wins, so the pinned indexes come first.
-	for _, index := range append(pinned, others...) {
-		parts, _ := p.nestedManifests(ctx, repo, index)
-		for _, part := range parts {
-			imageOf[part] = cmp.Or(imageOf[part], index)
-		}
-	}
-	return imageOf
+	return append(pinned, others...)
 }
 
 // nestedManifests returns the digests of all manifests that an index contains, at any depth, each once. The
@@ -250,8 +281,11 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 // manifests that a published image may have.
 func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (digests []string, err error) {
 	seen := map[string]bool{digest: true}
-	for indexes := []string{digest}; len(indexes) > 0; indexes = indexes[1:] {
-		children, err := p.children(ctx, repo, indexes[0])
+	queue := []string{digest}
+	for len(queue) > 0 {
+		index := queue[0]
+		queue = queue[1:]
+		children, err := p.children(ctx, repo, index)
 		if err != nil {
 			return nil, err
 		}
@@ -267,7 +301,7 @@ func (p *Pinner) nestedManifests(ctx context.Context, repo, digest string) (dige
 				return digests, nil
 			}
 			if desired.IsIndex(child) {
-				indexes = append(indexes, child.GetDigest())
+				queue = append(queue, child.GetDigest())
 			}
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/pasted"
@@ -29,11 +30,11 @@ import (
 // raft log.
 const parallelIDs = 16
 
-// repository is a repository of the catalog in which an image ID may be found.
+// repository is a repository of the catalog in which the image of an image ID may be found.
 type repository struct {
 	name string
-	// wholeImages returns the cached result of Pinner.wholeImages for this repository. It is nil for the extra
-	// names that pinUnrecorded takes from the image ID itself.
+	// wholeImages maps each manifest of the repository to the image that it is or belongs to. Its first call
+	// reads all indexes, and later calls return the same map.
 	wholeImages func() map[string]string
 }
 
@@ -99,21 +100,30 @@ func (r *Request) catalogMatches(ids []string) map[string]map[string]match {
 
 	for rec := range r.Node.Catalog().Mentioning(slices.Collect(maps.Keys(matches))...) {
 		repo := rec.GetRepository()
-		digests := imageDigests(rec)
-		// The current images come first in digests, and the history follows.
-		currentCount := len(digests) - len(rec.GetHistory())
-		for i, digest := range digests {
-			found := matches[digest]
-			if found == nil {
-				continue // no ID has this digest
+		for _, digest := range imageDigests(rec) {
+			found, isWanted := matches[digest]
+			if !isWanted {
+				continue
 			}
-
-			recordHasIt := i < currentCount && !catalog.Tombstone(rec) && !catalog.Expired(rec)
-			isPinnable := recordHasIt && r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
-			found[repo] = match{image: digest, isCurrent: isPinnable || found[repo].isCurrent}
+			// One record of the repository is enough to make the match current.
+			isCurrent := found[repo].isCurrent || r.isCurrentImage(rec, digest)
+			found[repo] = match{image: digest, isCurrent: isCurrent}
 		}
 	}
 	return matches
+}
+
+// isCurrentImage reports whether a record has an image now, in a repository that accepts pins.
+func (r *Request) isCurrentImage(rec *catalogv1.Record, digest string) bool {
+	if catalog.Tombstone(rec) || catalog.Expired(rec) {
+		return false
+	}
+	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
+	if !slices.ContainsFunc(catalog.Images(rec), isImage) {
+		return false
+	}
+	repo := rec.GetRepository()
+	return r.Desired.Publishes(catalog.Ref{Repository: repo}) && !r.Desired.Shadows(repo)
 }
 
 // repositoriesByName returns the repositories of the catalog, keyed by each name that they have in the
@@ -148,16 +158,9 @@ func (r *Request) repositoriesByName(ctx context.Context, groups []*adminv1.Tree
 // pinID pins the image of one image ID. It returns a response for each repository in which it tried to pin the
 // image. If there is no such repository, it returns a single response with the reason. reposByName comes from
 // repositoriesByName, and matches comes from catalogMatches.
-//
-// It looks for the digest among the images of records, and then inside their indexes. If no repository with
-// the name in the ID has the digest, it also asks the registries of headquarters for that name.
 func (r *Request) pinID(
 	ctx context.Context, id string, reposByName map[string][]*repository, matches map[string]map[string]match,
 ) []*adminv1.PublishResponse {
-	singleResponse := func(outcome, message string) []*adminv1.PublishResponse {
-		return []*adminv1.PublishResponse{{Outcome: outcome, Message: message}}
-	}
-
 	name := pasted.Parse(id)
 	switch {
 	case registry.ValidDigest(id), registry.ValidDigest("sha256:" + id): // CRI-O leaves out the algorithm
@@ -166,44 +169,61 @@ func (r *Request) pinID(
 		return singleResponse(Failed, "it is not an image ID; write REPOSITORY@sha256:…")
 	}
 
-	// Find the repositories that the name in the ID can mean.
-	namedRepos := slices.Concat(reposByName[name.FullRepository()], reposByName[name.Repository])
-	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
-		namedRepos = append(namedRepos, reposByName["library/"+name.Repository]...)
-	}
-
-	// A runtime may report the manifest of its platform, while the pod names the index. Then the index is pinned.
+	// Look for the digest among the images of records, and then inside their indexes.
+	namedRepos := repositoriesNamed(name, reposByName)
 	found := maps.Clone(matches[name.Digest])
-	for _, repo := range slices.Concat(namedRepos, r.repositoriesWithConfigOf(name.Digest, reposByName)) {
-		if _, isFound := found[repo.name]; isFound || checkMayPublish(ctx, repo.name) != nil {
-			continue
-		}
-		if image := repo.wholeImages()[name.Digest]; image != "" {
-			found[repo.name] = match{image: image}
-		}
-	}
+	likelyRepos := slices.Concat(namedRepos, r.repositoriesWithConfigOf(name.Digest, reposByName))
+	addIndexMatches(ctx, found, name.Digest, likelyRepos)
 	maps.DeleteFunc(found, func(repo string, _ match) bool { return checkMayPublish(ctx, repo) != nil })
 
-	// If no repository with the name in the ID has the image, ask the registries of headquarters. Then pin the
-	// image wherever it was found.
+	// If no repository with the name in the ID has the image, a registry of headquarters may still have it.
 	var results []*adminv1.PublishResponse
 	hasImage := func(repo *repository) bool { return found[repo.name].image != "" }
 	if !slices.ContainsFunc(namedRepos, hasImage) {
 		results = r.pinUnrecorded(ctx, name, namedRepos)
 	}
 	results = r.pinFound(ctx, found, results)
-	if len(results) > 0 {
-		return results
+	if len(results) == 0 {
+		return explainNotFound(ctx, namedRepos)
 	}
+	return results
+}
 
-	// Nothing was pinned. Choose the answer by the name in the ID alone, so that it does not reveal the
-	// content of repositories that the caller may not publish.
+// repositoriesNamed returns the repositories of the catalog that the name in an image ID can mean.
+func repositoriesNamed(name pasted.Name, reposByName map[string][]*repository) []*repository {
+	repos := slices.Concat(reposByName[name.FullRepository()], reposByName[name.Repository])
+	if name.Host == "" { // Docker reports docker.io/library/nginx as nginx, also if it came from a mirror
+		repos = append(repos, reposByName["library/"+name.Repository]...)
+	}
+	return repos
+}
+
+// addIndexMatches adds to found those of repos that have a digest inside an index. A runtime may report the
+// manifest of its platform, while the pod names the index. So it is the index that must be pinned.
+func addIndexMatches(ctx context.Context, found map[string]match, digest string, repos []*repository) {
+	for _, repo := range repos {
+		if _, isFound := found[repo.name]; isFound || checkMayPublish(ctx, repo.name) != nil {
+			continue
+		}
+		if image := repo.wholeImages()[digest]; image != "" {
+			found[repo.name] = match{image: image}
+		}
+	}
+}
+
+// explainNotFound returns the response for an image that was found nowhere. It depends only on the name in the
+// ID, so that it does not reveal the content of repositories that the caller may not publish.
+func explainNotFound(ctx context.Context, namedRepos []*repository) []*adminv1.PublishResponse {
 	for _, repo := range namedRepos {
 		if err := checkMayPublish(ctx, repo.name); err != nil {
 			return singleResponse(Failed, wording.Of(err))
 		}
 	}
 	return singleResponse(Skipped, "it is foreign: no repository that you may publish has this image")
+}
+
+func singleResponse(outcome, message string) []*adminv1.PublishResponse {
+	return []*adminv1.PublishResponse{{Outcome: outcome, Message: message}}
 }
 
 // repositoriesWithConfigOf returns the repositories in which this site has seen the config blob of a manifest.
@@ -257,32 +277,38 @@ func (r *Request) pinFound(
 // can mean, and pins the first match. It returns the response of that pin, or of the first failure other than
 // a missing image. It returns nil if the image is missing under all names.
 func (r *Request) pinUnrecorded(ctx context.Context, name pasted.Name, namedRepos []*repository) []*adminv1.PublishResponse {
-	candidates := append(namedRepos, &repository{name: name.FullRepository()}, &repository{name: name.Repository})
+	var inCatalog []string
+	for _, repo := range namedRepos {
+		inCatalog = append(inCatalog, repo.name)
+	}
+	// The catalog may not know the repository yet, so also try the name as it is written in the ID.
+	asWritten := []string{name.FullRepository(), name.Repository}
+
 	var tried []string
-	for _, repo := range candidates {
-		if slices.Contains(tried, repo.name) || !registry.ValidRepository(repo.name) {
+	for i, repo := range slices.Concat(inCatalog, asWritten) {
+		if slices.Contains(tried, repo) || !registry.ValidRepository(repo) {
 			continue
 		}
-		if !r.Desired.Publishes(catalog.Ref{Repository: repo.name}) || checkMayPublish(ctx, repo.name) != nil {
+		if !r.Desired.Publishes(catalog.Ref{Repository: repo}) || checkMayPublish(ctx, repo) != nil {
 			continue
 		}
 
-		tried = append(tried, repo.name)
-		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo.name, name.Digest))
-
-		if !repo.lacksImage(err) {
+		tried = append(tried, repo)
+		res, err := r.pinAndDescribe(ctx, catalog.PinRef(repo, name.Digest))
+		isInCatalog := i < len(inCatalog)
+		if !meansImageMissing(err, isInCatalog) {
 			return []*adminv1.PublishResponse{res}
 		}
 	}
 	return nil
 }
 
-// lacksImage reports whether the error of a pin means that the repository does not have the image.
-func (repo *repository) lacksImage(pinErr error) bool {
+// meansImageMissing reports whether the error of a pin means that the repository does not have the image.
+func meansImageMissing(pinErr error, isInCatalog bool) bool {
 	if pinErr == nil {
 		return false
 	}
-	if isInCatalog := repo.wholeImages != nil; isInCatalog {
+	if isInCatalog {
 		return status.Code(pinErr) == codes.NotFound
 	}
 	// Registries refuse unknown names in many ways, so every error counts, except that of an outage.

@@ -157,7 +157,8 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 	snap := r.Node.Catalog()
 	for _, rec := range r.expiredSignatures(snap, pin) {
 		rec = r.Desired.Project(rec)
-		// Only check that the signature's content still exists. Undo then publishes its record again.
+		// Only check that the signature's content still exists. findImage takes any digest in the form of a pin's
+		// ref. Undo then reverts the expiry.
 		_, err := r.findImage(ctx, snap, catalog.PinRef(rec.GetRepository(), rec.GetTarget().GetDigest()))
 		if err == nil {
 			_, err = r.Publisher.Undo(ctx, rec, r.actor)
@@ -173,34 +174,8 @@ func (r *Request) reviveSignatures(ctx context.Context, pin *catalogv1.Record) {
 func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, string, error) {
 	snap := r.Node.Catalog()
 	existing, _ := snap.Get(ref)
-	pin := &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}
-	isForAllGroups := catalog.TagDigest(existing) != ""
-	if !isForAllGroups { // the pin is new, or only some groups have it
-		pin.Groups, pin.AllGroups = r.approvedGroups(snap, ref)
-	}
-
-	// An existing pin must last until minEnd. A new or extended pin gets a margin on top of that. Both times
-	// are nil if the request has no time limit.
-	var minEnd, until *timestamppb.Timestamp
-	if r.duration > 0 {
-		end := r.Env.Latest().Add(r.duration) // Latest is Now, or later if the clock is in doubt
-		minEnd = timestamppb.New(end)
-		until = timestamppb.New(end.Add(r.duration / marginDivisor))
-	}
-
-	outcome := Pinned
-	switch {
-	case !catalog.IsPin(existing):
-		// The pin is new.
-		pin.Until = until
-	case endsBefore(pin.Until, minEnd):
-		// The pin ends too early.
-		pin.Until = until
-		outcome = Extended
-	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
-		// The pin lasts long enough, but more groups may have it now.
-		outcome = Extended
-	default:
+	pin, outcome := r.planPin(snap, ref, existing)
+	if outcome == Unchanged {
 		return existing, Unchanged, nil
 	}
 
@@ -222,6 +197,43 @@ func (r *Request) tryPin(ctx context.Context, ref catalog.Ref) (*catalogv1.Recor
 		r.Events.Normal("Published", ref.String(), fmt.Sprintf("pinned as revision %d, by %s", rec.GetRevision(), r.actor))
 	}
 	return rec, outcome, err
+}
+
+// planPin decides how long a pin should last and which groups should have it. The outcome says how that differs
+// from the existing record, which may be nil.
+func (r *Request) planPin(
+	snap *catalog.Snapshot, ref catalog.Ref, existing *catalogv1.Record,
+) (pin *catalogv1.Pin, outcome string) {
+	pin = &catalogv1.Pin{Until: catalog.PinnedUntil(existing)}
+	// Only a pin for all groups has its image as the record's own target.
+	isForAllGroups := catalog.TagDigest(existing) != ""
+	if !isForAllGroups {
+		pin.Groups, pin.AllGroups = r.approvedGroups(snap, ref)
+	}
+
+	minEnd, endWithMargin := r.endTimes()
+	switch {
+	case !catalog.IsPin(existing):
+		pin.Until = endWithMargin
+		return pin, Pinned
+	case endsBefore(pin.Until, minEnd):
+		pin.Until = endWithMargin
+		return pin, Extended
+	case catalog.LacksGroups(existing, pin) && snap.ActiveRollout(ref) == nil:
+		// The pin lasts long enough, but more groups may have it now, and no rollout is bringing it to them.
+		return pin, Extended
+	}
+	return pin, Unchanged
+}
+
+// endTimes returns the time until which an existing pin must last, and the later end that a new or extended pin
+// gets. Both are nil if the request has no time limit.
+func (r *Request) endTimes() (minEnd, endWithMargin *timestamppb.Timestamp) {
+	if r.duration == 0 {
+		return nil, nil
+	}
+	end := r.Env.Latest().Add(r.duration) // Latest is Now, or later if the clock is in doubt
+	return timestamppb.New(end), timestamppb.New(end.Add(r.duration / marginDivisor))
 }
 
 // endsBefore reports whether end is earlier than minEnd. A nil time means "never".
@@ -271,31 +283,32 @@ func (r *Request) approvedGroups(snap *catalog.Snapshot, pin catalog.Ref) (group
 // The key is the ref of the image's pin.
 func groupsByRolloutImage(snap *catalog.Snapshot) map[catalog.Ref][]string {
 	groups := map[catalog.Ref][]string{}
-	add := func(r *catalogv1.Rollout) {
-		for i, item := range r.GetItems() {
-			for _, g := range r.GetGroups() {
-				// Before has, for each item, the digest that the group served before the rollout, or "".
-				if i < len(g.GetBefore()) && g.GetBefore()[i] != "" {
-					pin := catalog.PinRef(item.GetRepository(), g.GetBefore()[i])
-					groups[pin] = append(groups[pin], g.GetGroup())
-				}
-				if g.GetPhase() == catalog.GroupSucceeded && item.GetSupersededBy() == "" {
-					pin := catalog.PinRef(item.GetRepository(), item.GetTarget().GetDigest())
-					groups[pin] = append(groups[pin], g.GetGroup())
-				}
-			}
-		}
-	}
-
 	for _, r := range snap.Rollouts() {
-		add(r)
+		addGroupsOfRollout(groups, r)
 	}
 	for _, a := range snap.Archived() {
 		if r, err := catalog.Unarchive(a); err == nil { // a rollout that can't be read approves no group
-			add(r)
+			addGroupsOfRollout(groups, r)
 		}
 	}
 	return groups
+}
+
+// addGroupsOfRollout adds the groups of one rollout to the result of groupsByRolloutImage.
+func addGroupsOfRollout(groups map[catalog.Ref][]string, r *catalogv1.Rollout) {
+	for i, item := range r.GetItems() {
+		for _, g := range r.GetGroups() {
+			// before has, for each item, the digest that the group served before the rollout, or "".
+			if before := g.GetBefore(); i < len(before) && before[i] != "" {
+				pin := catalog.PinRef(item.GetRepository(), before[i])
+				groups[pin] = append(groups[pin], g.GetGroup())
+			}
+			if g.GetPhase() == catalog.GroupSucceeded && item.GetSupersededBy() == "" {
+				pin := catalog.PinRef(item.GetRepository(), item.GetTarget().GetDigest())
+				groups[pin] = append(groups[pin], g.GetGroup())
+			}
+		}
+	}
 }
 
 // Note returns a message for the caller about the limits of a pin that this request has made. It returns "" if
@@ -322,11 +335,7 @@ func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 			"pin the image again when all sites answer, or sign it again"
 	}
 
-	// If a pin is only for some groups, its record is marked as deleted. The record's releases override that
-	// mark for the groups that they name, and give these groups the image.
-	isForSomeGroups := catalog.IsPin(rec) && rec.GetDeleted()
-	lacksPin := func(g *catalogv1.Group) bool { return catalog.ShownBy(rec, g.GetPath()) == "" }
-	if !isForSomeGroups || !slices.ContainsFunc(slices.Collect(snap.Groups()), lacksPin) {
+	if !leavesOutGroups(snap, rec) {
 		return ""
 	}
 
@@ -334,4 +343,19 @@ func (p *Pinner) describeLimits(rec *catalogv1.Record) string {
 		return "it was " + catalog.DescribeFault(rolledBack) + ", so it is pinned only in groups that still show it"
 	}
 	return "delivery is staged, so it is pinned only at headquarters and in groups that it was promoted to"
+}
+
+// leavesOutGroups reports whether a record is a pin that some groups do not get.
+func leavesOutGroups(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
+	// A pin for only some groups is stored as a deleted record, with an exception for each of these groups.
+	isForSomeGroups := catalog.IsPin(rec) && rec.GetDeleted()
+	if !isForSomeGroups {
+		return false
+	}
+	for g := range snap.Groups() {
+		if catalog.ShownBy(rec, g.GetPath()) == "" {
+			return true
+		}
+	}
+	return false
 }

@@ -90,27 +90,29 @@ func (p *Pinner) PinPushes(ctx context.Context) {
 	var lastSearch time.Time
 	searchInterval := sweepsPerSearch * time.Duration(p.Config.Sweep.Interval)
 
-	for alive := true; alive; {
-		var err error
+	for {
+		var searchErr error
 		if time.Since(lastSearch) >= searchInterval {
 			lastSearch = time.Now()
-			err = p.searchMissed(ctx)
+			searchErr = p.searchMissed(ctx)
 		}
 
 		waiting, processErr := p.processPushes(ctx)
-		if err = errors.Join(err, processErr); err != nil && ctx.Err() == nil {
+		if err := errors.Join(searchErr, processErr); err != nil && ctx.Err() == nil {
 			p.Logger.Warn("pushes by digest can't be published now", "error", err)
 		}
 
-		// While pushes wait, check four times per quietTime whether their repositories have become quiet. If
-		// no push waits and publish.digests is empty, no new push can be listed, so return.
+		if !waiting && len(p.Config.Publish.Digests) == 0 {
+			return // no new push can be listed
+		}
+
 		timeout := searchInterval - time.Since(lastSearch)
 		if waiting {
-			timeout = min(timeout, quietTime/4)
-		} else if len(p.Config.Publish.Digests) == 0 {
+			timeout = min(timeout, quietTime/4) // notice soon that a repository has become quiet
+		}
+		if _, alive := p.Pushed.Wait(ctx, time.Second /* minWait */, timeout); !alive {
 			return
 		}
-		_, alive = p.Pushed.Wait(ctx, time.Second /* minWait */, timeout)
 	}
 }
 
@@ -138,24 +140,8 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 			return err
 		}
 		repo, known := p.CatalogName(name)
-		if !known || !p.pinsPushes(repo) {
-			continue
-		}
-
-		untagged, err := p.Registry.Untagged(ctx, repo)
-		if !errors.Is(err, registry.ErrProxyCache) { // nobody can push to a proxy cache, so nothing is missed
-			errs = append(errs, err)
-		}
-		for digest, pushedAt := range untagged {
-			_, isOrWasPinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest))
-			if isOrWasPinned || !pushedAt.After(state.From) {
-				continue
-			}
-			// The registry's clock may be ahead, and a push must not be listed with a time in the future.
-			if pushedAt.After(now) {
-				pushedAt = now
-			}
-			errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, pushedAt))
+		if known && p.pinsPushes(repo) {
+			errs = append(errs, p.searchRepository(ctx, repo, state.From, now))
 		}
 	}
 
@@ -168,68 +154,76 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 	return p.Store.WriteValue(searchKey, searchState{Patterns: state.Patterns, From: now.Add(-searchOverlap)})
 }
 
+// searchRepository adds to the list the images without a tag that were pushed to a repository after from.
+func (p *Pinner) searchRepository(ctx context.Context, repo string, from, now time.Time) error {
+	var errs []error
+	untagged, err := p.Registry.Untagged(ctx, repo)
+	if !errors.Is(err, registry.ErrProxyCache) { // nobody can push to a proxy cache, so nothing is missed
+		errs = append(errs, err)
+	}
+
+	for digest, pushedAt := range untagged {
+		_, isOrWasPinned := p.Node.Catalog().Get(catalog.PinRef(repo, digest))
+		if isOrWasPinned || !pushedAt.After(from) {
+			continue
+		}
+		// The registry's clock may be ahead, and a push must not be listed with a time in the future.
+		if pushedAt.After(now) {
+			pushedAt = now
+		}
+		errs = append(errs, p.Store.WriteValue(pushKeyPrefix+repo+"@"+digest, pushedAt))
+	}
+	return errors.Join(errs...)
+}
+
 // processPushes processes the listed pushes to the repositories that are quiet. It reports whether the list
 // may still have pushes that wait.
 func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
-	// If this fails, the error is returned at the end, together with those of the repositories.
-	stored, err := p.Store.Values(pushKeyPrefix)
-	// Group the pushes by repository. The store returns the keys without their prefix.
-	repos := map[string]map[string]time.Time{}
-	for key, value := range stored {
-		var at time.Time
-		_ = json.Unmarshal(value, &at) // a push without a valid time counts as old
-		repo, push, _ := strings.Cut(key, "@")
-		if repos[repo] == nil {
-			repos[repo] = map[string]time.Time{}
-		}
-		repos[repo][push] = at
-	}
-
+	repos, listErr := p.listedPushes()
+	errs := []error{listErr}
 	for repo, pushes := range repos {
 		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
 		oldest := times[0]
 		newest := times[len(times)-1]
 		if p.Env.Since(newest) >= quietTime || p.Env.Since(oldest) >= maxQuietWait {
-			err = errors.Join(err, p.processRepository(ctx, repo, pushes))
+			errs = append(errs, p.processRepository(ctx, repo, pushes))
 		}
 	}
-	return len(repos) > 0, err
+	return len(repos) > 0, errors.Join(errs...)
+}
+
+// pushTimes has the time of each listed push to one repository. A key is a digest, followed by taggedSuffix if
+// the push had a tag.
+type pushTimes map[string]time.Time
+
+// listedPushes returns the listed pushes by repository. After an error, it returns those that it could read.
+func (p *Pinner) listedPushes() (map[string]pushTimes, error) {
+	stored, err := p.Store.Values(pushKeyPrefix) // the keys come without their prefix
+	repos := map[string]pushTimes{}
+	for key, value := range stored {
+		var at time.Time
+		_ = json.Unmarshal(value, &at) // a push without a valid time counts as old
+		repo, push, _ := strings.Cut(key, "@")
+		if repos[repo] == nil {
+			repos[repo] = pushTimes{}
+		}
+		repos[repo][push] = at
+	}
+	return repos, err
 }
 
 // processRepository pins the pushes to a repository that are images of their own, and removes the processed
-// pushes from the list. pushes has the time of each push. Its keys are digests, followed by taggedSuffix if
-// the push had a tag.
-func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[string]time.Time) error {
+// pushes from the list.
+func (p *Pinner) processRepository(ctx context.Context, repo string, pushes pushTimes) error {
 	const noTimeLimit = 0
 	request, err := p.NewRequest(automaticActor, noTimeLimit)
 	if err != nil {
 		return err
 	}
 
-	// covered contains each manifest that needs no pin, because it belongs to a record, a conflict, a push
-	// with a tag or a pushed index. It is used as a set: any value other than "" means covered. A manifest
-	// that this agent has put into the registry belongs to a record, so it is covered too.
-	covered := p.wholeImages(ctx, repo)
-	for c := range p.Node.Catalog().AllConflicts() {
-		covered[c.GetTarget().GetDigest()] = "a conflict"
-	}
-	for push := range pushes {
-		digest, tagged := strings.CutSuffix(push, taggedSuffix)
-		parts, err := p.nestedManifests(ctx, repo, digest)
-		// After any other error, parts is empty, and the push counts as a manifest without parts.
-		if errors.Is(err, transfer.ErrUnavailable) {
-			return err
-		}
-
-		if tagged {
-			covered[digest] = digest
-		}
-		for _, part := range parts {
-			covered[part] = digest
-			if err := p.endAutomaticPin(ctx, catalog.PinRef(repo, part)); err != nil {
-				return err
-			}
-		}
+	covered := p.coveredByCatalog(ctx, repo)
+	if err := p.coverPushes(ctx, repo, pushes, covered); err != nil {
+		return err
 	}
 
 	// Harbor sends no notification of a tag that is added through its API, so ask which images still have no
@@ -238,27 +232,21 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 	if errors.Is(listErr, registry.ErrUnavailable) {
 		return listErr
 	}
+	canListUntagged := listErr == nil
 
 	var errs []error
 	for push, pushedAt := range pushes {
 		if p.Env.Since(pushedAt) < quietTime {
-			// This push is too recent, so it stays in the list.
-			continue
+			continue // the push is too recent, so it stays in the list
 		}
 
-		_, isStillUntagged := untagged[push]
-		mayBeUntagged := isStillUntagged || listErr != nil
-		isOwnImage := covered[push] == "" && !strings.HasSuffix(push, taggedSuffix)
-		if isOwnImage && mayBeUntagged && p.pinsPushes(repo) {
-			pin := catalog.PinRef(repo, push)
-			err := request.pinPush(ctx, pin)
-			if err != nil && p.Env.Since(pushedAt) < gracePeriod {
+		digest, hadTag := strings.CutSuffix(push, taggedSuffix)
+		_, isStillUntagged := untagged[digest]
+		hasTag := hadTag || (canListUntagged && !isStillUntagged)
+		if !hasTag && !covered[digest] && p.pinsPushes(repo) {
+			if err := request.pinPushOrGiveUp(ctx, catalog.PinRef(repo, digest), pushedAt); err != nil {
 				errs = append(errs, err)
 				continue // the push stays in the list for another attempt
-			}
-			if err != nil {
-				p.Events.Warning("PinFailed", pin.String(), fmt.Sprintf("it was pushed without a tag, and can't be "+
-					"pinned: %s", wording.Of(err)))
 			}
 		}
 
@@ -266,6 +254,55 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 		errs = append(errs, p.Store.PutValue(pushKeyPrefix+repo+"@"+push, nil))
 	}
 	return errors.Join(errs...)
+}
+
+// coveredByCatalog returns the manifests that need no pin because they belong to a record or to a conflict.
+// That includes the manifests that this agent has put into the registry itself.
+func (p *Pinner) coveredByCatalog(ctx context.Context, repo string) map[string]bool {
+	covered := map[string]bool{}
+	for manifest, image := range p.wholeImages(ctx, repo) {
+		covered[manifest] = image != ""
+	}
+	for c := range p.Node.Catalog().AllConflicts() {
+		covered[c.GetTarget().GetDigest()] = true
+	}
+	return covered
+}
+
+// coverPushes adds to covered the manifests that were pushed with a tag, and the parts of the pushed indexes.
+// A part that arrived long before its index may already have an automatic pin, which coverPushes ends.
+func (p *Pinner) coverPushes(ctx context.Context, repo string, pushes pushTimes, covered map[string]bool) error {
+	for push := range pushes {
+		digest, hadTag := strings.CutSuffix(push, taggedSuffix)
+		if hadTag {
+			covered[digest] = true
+		}
+
+		parts, err := p.nestedManifests(ctx, repo, digest)
+		if errors.Is(err, transfer.ErrUnavailable) {
+			return err
+		}
+		// After any other error, the push counts as a manifest without parts.
+		for _, part := range parts {
+			covered[part] = true
+			if err := p.endAutomaticPin(ctx, catalog.PinRef(repo, part)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// pinPushOrGiveUp calls pinPush, and returns its error while another attempt is due. Once the push is older
+// than gracePeriod, it gives up: it reports the failure as an event, and returns nil.
+func (r *Request) pinPushOrGiveUp(ctx context.Context, pin catalog.Ref, pushedAt time.Time) error {
+	err := r.pinPush(ctx, pin)
+	if err == nil || r.Env.Since(pushedAt) < gracePeriod {
+		return err
+	}
+	r.Events.Warning("PinFailed", pin.String(), fmt.Sprintf("it was pushed without a tag, and can't be "+
+		"pinned: %s", wording.Of(err)))
+	return nil
 }
 
 // pinPush pins a pushed manifest, unless it is gone, is not valid, or is a referrer such as a signature.

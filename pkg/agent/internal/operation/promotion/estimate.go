@@ -32,7 +32,8 @@ func (pl *Planner) missingBytes(
 	if !slices.ContainsFunc(catalog.Content(rec), isItem) {
 		return content.bytes
 	}
-	return pl.Overview.Fabric(view).At(health, content.ref, rec).MissingBytes(content.bytes)
+	stateAtSite := pl.Overview.Fabric(view).At(health, content.ref, rec)
+	return stateAtSite.MissingBytes(content.bytes)
 }
 
 // estimateTransferTimes sets the field Seconds of each site to the time that the site needs to fetch its
@@ -45,28 +46,8 @@ func estimateTransferTimes(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits,
 	now time.Time,
 ) {
-	// Only a group's carrier, the member that fetches over the link, uses deltas. So use the largest saving in
-	// a group for all its sites.
-	savings := map[string]int64{}
-	for i, site := range sites {
-		savings[site.GetGroup()] = max(savings[site.GetGroup()], ready[i].GetExpectedSaving())
-	}
-	// A site that lacks anything has at least one byte to fetch.
-	bytesToFetch := func(site *adminv1.PreflightSite) int64 {
-		return max(site.GetBytesMissing()-savings[site.GetGroup()], min(site.GetBytesMissing(), 1))
-	}
-
-	// Describe each group's link. Its bytes are the minimum over the members, because a group fetches only the
-	// content that no member has. Its capacity is the maximum, because only the carrier has measured it.
-	links := map[string]status.Link{}
-	for i, site := range sites {
-		link, seen := links[site.GetGroup()]
-		if !seen || bytesToFetch(site) < link.Bytes {
-			link.Bytes = bytesToFetch(site)
-		}
-		link.Capacity = max(link.Capacity, ready[i].GetRate())
-		links[site.GetGroup()] = link
-	}
+	savings := savingsByGroup(sites, ready)
+	links := linksByGroup(sites, ready, savings)
 	linkOf := func(group string) status.Link { return links[group] }
 
 	deadlines := map[string]time.Duration{}
@@ -75,38 +56,79 @@ func estimateTransferTimes(
 	}
 
 	for _, site := range sites {
-		// The route is the links that the content crosses, from the group's own link upwards. Budgets apply
-		// only if content has to cross the group's link.
-		ownLink := status.Link{Bytes: bytesToFetch(site), Capacity: links[site.GetGroup()].Capacity}
+		// The route is the links that the content crosses, from the group's own link upwards.
+		groupLink := links[site.GetGroup()]
+		ownLink := status.Link{Bytes: bytesToFetch(site, savings), Capacity: groupLink.Capacity}
 		route := []status.Link{ownLink}
-		routeLimits := budgets.Route(nil)
-		if links[site.GetGroup()].Bytes > 0 {
+		var routeLimits budgets.Route
+		// If another member has all content, nothing comes from above, and no budget applies.
+		if groupLink.Bytes > 0 {
 			route, routeLimits = status.Route(limits, site.GetGroup(), r.GetUrgent(), ownLink, linkOf)
 		}
 
-		end, known := status.Finish(now, route...)
-		site.Seconds = -1 // not known
-		if known {
+		end, isEndKnown := status.Finish(now, route...)
+		site.Seconds = -1
+		if isEndKnown {
 			site.Seconds = end.Sub(now).Seconds()
 		}
 
-		// limit describes the budget that limits the transfer, or is nil. Its field Mend is the suggested fix.
-		limit, isStoppedNow := routeLimits.Explain(now)
-		if isStoppedNow {
-			site.Checks = append(site.Checks, diagnose.Warn("budget", limit.GetSummary()+"; that time does not count for the "+
-				"deadline", limit.GetMend()).Message())
-			continue
-		}
-
+		// budget describes the budget that limits the transfer, or is nil. Its field Mend is the suggested fix.
+		budget, isStoppedNow := routeLimits.Explain(now)
 		deadline := deadlines[site.GetWave()]
-		if limit == nil || !known || deadline <= 0 {
-			continue
-		}
-		// The time in which a budget stops all content does not count for the deadline.
-		countedTime := end.Sub(now) - routeLimits.Schedules().StoppedDuration(now, end)
-		if countedTime > deadline {
-			site.Checks = append(site.Checks, diagnose.Warn("budget", fmt.Sprintf("%s, which is too slow for the deadline of %v",
-				limit.GetSummary(), deadline), limit.GetMend()+"; or raise the deadline in the plan").Message())
+		switch {
+		case isStoppedNow:
+			addBudgetWarning(site, budget.GetSummary()+"; that time does not count for the deadline", budget.GetMend())
+		case budget != nil && isEndKnown && missesDeadline(routeLimits, now, end, deadline):
+			summary := fmt.Sprintf("%s, which is too slow for the deadline of %v", budget.GetSummary(), deadline)
+			addBudgetWarning(site, summary, budget.GetMend()+"; or raise the deadline in the plan")
 		}
 	}
+}
+
+// savingsByGroup returns how many bytes deltas should save in each group. Only a group's carrier, the member
+// that fetches over the link, uses deltas. So the largest saving of any member counts for the whole group.
+func savingsByGroup(sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse) map[string]int64 {
+	savings := map[string]int64{}
+	for i, site := range sites {
+		savings[site.GetGroup()] = max(savings[site.GetGroup()], ready[i].GetExpectedSaving())
+	}
+	return savings
+}
+
+// bytesToFetch returns the bytes that a site lacks, less the saving of its group.
+func bytesToFetch(site *adminv1.PreflightSite, savings map[string]int64) int64 {
+	atLeast := min(site.GetBytesMissing(), 1) // a site that lacks anything must fetch something
+	return max(site.GetBytesMissing()-savings[site.GetGroup()], atLeast)
+}
+
+// linksByGroup describes each group's link to its parent. The bytes are the minimum over the members, because a
+// group fetches only the content that no member has. The capacity is the maximum, because only the carrier has
+// measured it.
+func linksByGroup(
+	sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, savings map[string]int64,
+) map[string]status.Link {
+	links := map[string]status.Link{}
+	for i, site := range sites {
+		link, seen := links[site.GetGroup()]
+		if bytes := bytesToFetch(site, savings); !seen || bytes < link.Bytes {
+			link.Bytes = bytes
+		}
+		link.Capacity = max(link.Capacity, ready[i].GetRate())
+		links[site.GetGroup()] = link
+	}
+	return links
+}
+
+// missesDeadline reports whether a transfer from start to end takes longer than a wave's deadline, if there is
+// one. The time in which a budget stops all content does not count.
+func missesDeadline(routeLimits budgets.Route, start, end time.Time, deadline time.Duration) bool {
+	if deadline <= 0 {
+		return false
+	}
+	stopped := routeLimits.Schedules().StoppedDuration(start, end)
+	return end.Sub(start)-stopped > deadline
+}
+
+func addBudgetWarning(site *adminv1.PreflightSite, summary, fix string) {
+	site.Checks = append(site.Checks, diagnose.Warn("budget", summary, fix).Message())
 }

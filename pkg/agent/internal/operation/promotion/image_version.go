@@ -56,25 +56,36 @@ type imageConfig struct {
 func (pl *Planner) readImageVersion(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
 	version := &adminv1.ImageVersion{Digest: digest}
 
-	// The first round may read an index. The second round then reads one of its images.
-	for range 2 {
-		found, err := pl.Content.ReadManifest(ctx, repository, digest)
-		m := manifest{}
-		if err != nil || json.Unmarshal(found.Content, &m) != nil {
-			return version
-		}
-
+	m, ok := pl.readParsedManifest(ctx, repository, digest)
+	if ok && m.isIndex() {
 		applyLabels(version, "" /* created */, m.Annotations)
-		if len(m.Manifests) == 0 {
-			if c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest); ok {
-				applyLabels(version, c.Created, c.Config.Labels)
-			}
-			return version
-		}
-		digest = m.representativeImage()
+		m, ok = pl.readParsedManifest(ctx, repository, m.representativeImage())
+	}
+	if !ok {
+		return version
+	}
+
+	applyLabels(version, "" /* created */, m.Annotations)
+	if m.isIndex() {
+		return version // an index inside an index is not followed
+	}
+	if c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest); ok {
+		applyLabels(version, c.Created, c.Config.Labels)
 	}
 	return version
 }
+
+// readParsedManifest reads and parses a manifest. ok is false if that fails.
+func (pl *Planner) readParsedManifest(ctx context.Context, repository, digest string) (m manifest, ok bool) {
+	found, err := pl.Content.ReadManifest(ctx, repository, digest)
+	if err != nil {
+		return m, false
+	}
+	err = json.Unmarshal(found.Content, &m)
+	return m, err == nil
+}
+
+func (m manifest) isIndex() bool { return len(m.Manifests) > 0 }
 
 // representativeImage returns the digest of the image whose labels stand for a whole index. One image is
 // enough, since all platforms are built together. It prefers linux/amd64, and avoids attestations. The index
@@ -101,7 +112,7 @@ func platformRank(os, architecture string) int {
 	)
 
 	switch {
-	case os == "unknown":
+	case os == "unknown": // BuildKit lists attestations under this platform
 		return rankAttestation
 	case os == "linux" && architecture == "amd64":
 		return rankLinuxAMD64
@@ -178,7 +189,7 @@ func isOlder(a, b *adminv1.ImageVersion) bool {
 			return aHasSuffix
 		}
 	}
-	return hasBuildTimes && a.GetCreated().AsTime().Before(b.GetCreated().AsTime())
+	return isBuiltLater(b, a)
 }
 
 // isBuiltLater reports whether image a was built after image b. It returns false unless both have a build

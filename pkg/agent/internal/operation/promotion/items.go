@@ -41,37 +41,51 @@ func (pl *Planner) Items(
 	if err != nil {
 		return nil, nil, err
 	}
-	var named []requestedRef
-	for _, text := range refs {
-		name, digest, _ := strings.Cut(text, "@")
-		ref, err := overview.ParseRef(name)
-		if err != nil {
-			return nil, nil, err
-		}
-		if digest != "" && !catalog.ValidDigest(digest) {
-			return nil, nil, status.Errorf(codes.InvalidArgument,
-				"%q is not a valid digest; write sha256: and 64 hex digits", digest)
-		}
-		named = append(named, requestedRef{ref: ref, digest: digest})
-	}
-
-	// A user who names two refs may think that the second is the destination, as in "docker tag". advice then has
-	// the right command, and is empty for other requests. The mistake is likely if the request fails and
-	// headquarters does not serve the second ref, so the error then includes the advice.
-	advice := destinationAdvice(req, named)
-	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
-	if err != nil && advice != "" {
-		second, _ := pl.Node.Catalog().Get(named[1].ref)
-		if catalog.ShownBy(second, pl.Config.Group) == "" {
-			err = status.Errorf(status.Code(err), "%s; %s", status.Convert(err).Message(), advice)
-		}
-	}
+	named, err := parseRequestedRefs(refs)
 	if err != nil {
 		return nil, nil, err
 	}
 
+	// A user who names two refs may think that the second is the destination, as in "docker tag". advice then has
+	// the right command, and is empty for other requests.
+	advice := destinationAdvice(req, named)
+	items, warnings, err := pl.itemsOf(ctx, req, named, actor)
+	if err != nil {
+		return nil, nil, pl.withDestinationAdvice(err, advice, named)
+	}
+
 	secondRefWarnings, err := pl.checkSecondRef(advice, items)
 	return items, slices.Concat(patternWarnings, warnings, secondRefWarnings), err
+}
+
+// parseRequestedRefs parses refs of the form REPOSITORY:TAG, each with an optional @DIGEST.
+func parseRequestedRefs(texts []string) (named []requestedRef, err error) {
+	for _, text := range texts {
+		name, digest, _ := strings.Cut(text, "@")
+		ref, err := overview.ParseRef(name)
+		if err != nil {
+			return nil, err
+		}
+		if digest != "" && !catalog.ValidDigest(digest) {
+			return nil, status.Errorf(codes.InvalidArgument,
+				"%q is not a valid digest; write sha256: and 64 hex digits", digest)
+		}
+		named = append(named, requestedRef{ref: ref, digest: digest})
+	}
+	return named, nil
+}
+
+// withDestinationAdvice appends advice to the error of a request if the second ref was probably meant as the
+// destination. That is likely if headquarters does not serve that ref.
+func (pl *Planner) withDestinationAdvice(err error, advice string, named []requestedRef) error {
+	if advice == "" {
+		return err
+	}
+	second, _ := pl.Node.Catalog().Get(named[1].ref)
+	if isServed := catalog.ShownBy(second, pl.Config.Group) != ""; isServed {
+		return err
+	}
+	return status.Errorf(status.Code(err), "%s; %s", status.Convert(err).Message(), advice)
 }
 
 // itemsOf returns an item for each requested ref. It finds the image, builds the destination ref from the
@@ -87,13 +101,19 @@ func (pl *Planner) itemsOf(
 
 	var items []*catalogv1.RolloutItem
 	for _, requested := range named {
-		item, err := pl.resolveSource(ctx, requested, newPushes[requested.ref])
+		image, err := pl.sourceImage(ctx, requested, newPushes[requested.ref])
 		if err != nil {
 			return nil, nil, err
 		}
 
-		item.Repository = cmp.Or(req.GetTo(), requested.ref.Repository)
-		item.Tag = cmp.Or(req.GetAs(), requested.ref.Tag)
+		item := &catalogv1.RolloutItem{
+			SourceRepository: requested.ref.Repository,
+			SourceTag:        requested.ref.Tag,
+			Repository:       cmp.Or(req.GetTo(), requested.ref.Repository),
+			Tag:              cmp.Or(req.GetAs(), requested.ref.Tag),
+			Target:           image.Descriptor,
+			Referrers:        image.Referrers,
+		}
 		destination, err := overview.ParseRef(item.Repository + ":" + item.Tag)
 		if err != nil {
 			return nil, nil, err
@@ -110,25 +130,19 @@ func (pl *Planner) itemsOf(
 	return items, warnings, nil
 }
 
-// resolveSource returns an item with the source ref, the image and the referrers for a requested ref. push is
-// nil unless a dry run has found a push that is not published yet. The image is the first of these that
-// applies:
+// sourceImage returns the image for a requested ref, with its referrers. push is nil unless a dry run has found
+// a push that is not published yet. The image is the first of these that applies:
 //
 //   - The image of push.
 //   - The image that headquarters serves under the ref, if the user named no digest.
 //   - The image with the named digest, if the ref has or had it.
-func (pl *Planner) resolveSource(
-	ctx context.Context, requested requestedRef, push *newPush,
-) (*catalogv1.RolloutItem, error) {
-	ref := requested.ref
-	digest := requested.digest
-	item := &catalogv1.RolloutItem{SourceRepository: ref.Repository, SourceTag: ref.Tag}
+func (pl *Planner) sourceImage(ctx context.Context, requested requestedRef, push *newPush) (*catalog.Target, error) {
 	if push != nil {
-		item.Target = push.GetTarget()
-		item.Referrers = push.GetReferrers()
-		return item, nil
+		return &catalog.Target{Descriptor: push.GetTarget(), Referrers: push.GetReferrers()}, nil
 	}
 
+	ref := requested.ref
+	digest := requested.digest
 	rec, err := pl.Overview.RequireRecord(ref)
 	if err != nil {
 		return nil, err
@@ -144,35 +158,24 @@ func (pl *Planner) resolveSource(
 			return nil, status.Errorf(codes.FailedPrecondition,
 				"headquarters shows nothing under %s; push it first, or name a digest as %s@sha256:…", ref, ref)
 		}
-		item.Target = projected.GetTarget()
-		item.Referrers = projected.GetReferrers()
-		return item, nil
+		return &catalog.Target{Descriptor: projected.GetTarget(), Referrers: projected.GetReferrers()}, nil
 	}
 
 	// Content returns the images that the record gives to any group now.
-	for _, t := range catalog.Content(rec) {
-		if t.Descriptor.GetDigest() == digest {
-			item.Target = t.Descriptor
-			item.Referrers = t.Referrers
-			return item, nil
+	for _, image := range catalog.Content(rec) {
+		if image.Descriptor.GetDigest() == digest {
+			return &image, nil
 		}
 	}
 
 	// No group gets the image now. Accept it if the ref had it earlier.
-	wasImageOfRef := projected.GetTarget().GetDigest() == digest ||
+	wasImageOfRef := projected.GetTarget().GetDigest() == digest || // a deleted record keeps its last target
 		slices.Contains(projected.GetHistory(), digest) ||
 		rolloutMentionsImage(pl.Node.Catalog(), ref, digest)
 	if !wasImageOfRef {
 		return nil, pl.unknownDigestError(ctx, ref, rec, digest)
 	}
-
-	earlier, err := pl.readEarlierImage(ctx, ref, digest)
-	if err != nil {
-		return nil, err
-	}
-	item.Target = earlier.Descriptor
-	item.Referrers = earlier.Referrers
-	return item, nil
+	return pl.readEarlierImage(ctx, ref, digest)
 }
 
 // readEarlierImage reads an earlier image of a ref, with its referrers, from this site's registry. No group serves
@@ -188,9 +191,8 @@ func (pl *Planner) readEarlierImage(ctx context.Context, ref catalog.Ref, digest
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
 	}
 
-	// Ask the registry itself, since ReadToPublish trusts the store, which does not notice a garbage collection.
-	// After a collection, the image would be released without its signatures.
-	// Observe accepts a digest in place of a tag.
+	// The registry's garbage collection may have removed the image and its signatures. ReadToPublish would not
+	// notice that, since it trusts the store. So ask the registry first, with the digest in place of a tag.
 	servedDigest, err := pl.Registry.Observe(ctx, catalog.Ref{Repository: ref.Repository, Tag: digest})
 	if err != nil {
 		return nil, pl.Explainer.CallerError(ctx, ref, err)
@@ -242,6 +244,7 @@ func givesOrReplaces(r *catalogv1.Rollout, ref catalog.Ref, digest string) bool 
 			return true
 		}
 		for _, g := range r.GetGroups() {
+			// before has, for each item, the digest that the group served before the rollout.
 			if before := g.GetBefore(); i < len(before) && before[i] == digest {
 				return true
 			}

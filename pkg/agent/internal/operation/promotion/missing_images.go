@@ -3,7 +3,6 @@ package promotion
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -94,35 +93,22 @@ func (p *prediction) lackingGroups(artifact catalog.Ref, holders []holder) (lack
 
 // fabricImages returns the images that come from this fabric, with their names in the catalog and without
 // duplicates. Agents do not know all host names of their registries, so an image counts in two cases:
-//   - Its repository is known, and its host is not a public registry.
+//   - Its repository is known.
 //   - Its host is that of an image of the first case, and a push to its repository would be published.
 func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Image) {
-	// First find the images whose repositories are known, and note their hosts.
-	ownHosts := map[string]bool{}
-	repositoryOf := map[string]string{}
-	findRepository := p.planner.Overview.RepositoryFinder()
+	knownRepositories, ownHosts := p.recognizeImages(images)
 	for _, image := range images {
 		name := pasted.Parse(image.Name)
-		repository := name.Repository
-		if !p.releasesRepository(repository) {
-			repository = findRepository(name)
-		}
-		if repository != "" && !slices.Contains(publicHosts, name.Host) {
-			repositoryOf[image.Name] = repository
-			ownHosts[name.Host] = name.Host != "" // a name without a host says nothing about other names
-		}
-	}
-
-	for _, image := range images {
-		name := pasted.Parse(image.Name)
-		isPublished := desired.IsPublishable(p.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
-		wouldBeOwn := ownHosts[name.Host] && isPublished
-		isOwn := repositoryOf[image.Name] != "" || wouldBeOwn
-		if !isOwn {
+		isPublishable := desired.IsPublishable(p.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
+		switch repository, isKnown := knownRepositories[image.Name]; {
+		case isKnown:
+			image.Name = repository
+		case ownHosts[name.Host] && isPublishable:
+			image.Name = name.Repository
+		default:
 			continue
 		}
 
-		image.Name = cmp.Or(repositoryOf[image.Name], name.Repository)
 		image.Tag = cmp.Or(image.Tag, "latest")
 		if image.Digest != "" {
 			image.Tag = "" // nodes ignore the tag if there is a digest
@@ -132,6 +118,30 @@ func (p *prediction) fabricImages(images []manifests.Image) (own []manifests.Ima
 		}
 	}
 	return own
+}
+
+// recognizeImages finds the images whose repository is in the release or in the catalog, and whose host is not
+// a public registry. It returns their repositories by image name, and the set of their hosts.
+func (p *prediction) recognizeImages(images []manifests.Image) (repositories map[string]string, hosts map[string]bool) {
+	repositories = map[string]string{}
+	hosts = map[string]bool{}
+	findRepository := p.planner.Overview.RepositoryFinder()
+	for _, image := range images {
+		name := pasted.Parse(image.Name)
+		repository := name.Repository
+		if !p.releasesRepository(repository) {
+			repository = findRepository(name)
+		}
+		if repository == "" || slices.Contains(publicHosts, name.Host) {
+			continue
+		}
+
+		repositories[image.Name] = repository
+		if name.Host != "" {
+			hosts[name.Host] = true
+		}
+	}
+	return repositories, hosts
 }
 
 // releasesRepository reports whether the release has an image of a repository.
@@ -161,12 +171,6 @@ func (h holder) isAt(group string) bool {
 
 // holdersOf returns the tags that have an image after the rollout.
 func (p *prediction) holdersOf(ctx context.Context, image manifests.Image) (holders []holder) {
-	matches := func(repository, tag string, target *catalogv1.Descriptor) bool {
-		if image.Digest == "" {
-			return tag == image.Tag
-		}
-		return target.GetDigest() == image.Digest || p.hasPlatform(ctx, repository, target, image.Digest)
-	}
 
 	moved := map[string]bool{}
 	for _, item := range p.items {
@@ -174,7 +178,8 @@ func (p *prediction) holdersOf(ctx context.Context, image manifests.Image) (hold
 			continue
 		}
 		moved[item.GetTag()] = true
-		if matches(item.GetSourceRepository(), item.GetTag(), item.GetTarget()) {
+		// Until the rollout runs, the item's content is only in its source repository.
+		if p.provides(ctx, item.GetSourceRepository(), item.GetTag(), item.GetTarget(), image) {
 			holders = append(holders, holder{ref: destinationRef(item)})
 		}
 	}
@@ -185,7 +190,7 @@ func (p *prediction) holdersOf(ctx context.Context, image manifests.Image) (hold
 			continue
 		}
 		for _, t := range catalog.Content(rec) {
-			if matches(image.Name, rec.GetTag(), t.Descriptor) {
+			if p.provides(ctx, image.Name, rec.GetTag(), t.Descriptor, image) {
 				holders = append(holders, holder{ref: catalog.RefOf(rec), digest: t.Descriptor.GetDigest(), record: rec})
 			}
 		}
@@ -193,15 +198,24 @@ func (p *prediction) holdersOf(ctx context.Context, image manifests.Image) (hold
 	return holders
 }
 
+// provides reports whether a node can pull an image once a tag points to target. repository is where the
+// manifest of target can be read.
+func (p *prediction) provides(
+	ctx context.Context, repository, tag string, target *catalogv1.Descriptor, image manifests.Image,
+) bool {
+	if image.Digest == "" {
+		return tag == image.Tag
+	}
+	return target.GetDigest() == image.Digest || p.hasPlatform(ctx, repository, target, image.Digest)
+}
+
 // hasPlatform reports whether a target is an index that lists a digest.
 func (p *prediction) hasPlatform(ctx context.Context, repository string, target *catalogv1.Descriptor, digest string) bool {
 	if !desired.IsIndex(target) || ctx.Err() != nil {
 		return false
 	}
-
-	stored, err := p.planner.Content.ReadManifest(ctx, repository, target.GetDigest())
-	var index manifest
-	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
+	index, ok := p.planner.readParsedManifest(ctx, repository, target.GetDigest())
+	if !ok {
 		return false
 	}
 
