@@ -37,20 +37,22 @@ func (d *Doctor) Essentials() (out []*adminv1.Essential) {
 		out = append(out, pushPasswords(file))
 	}
 
-	// The remaining essentials concern the members that accept pushes.
-	if !cfg.Headquarters() || cfg.Witness() {
+	acceptsPushes := cfg.Headquarters() && !cfg.Witness() // a witness has no registry
+	if !acceptsPushes {
 		return out
 	}
+
 	out = append(out, d.reachableRegistry())
 	switch cfg.Registry.Type {
 	case registry.TypeHarbor:
 		return append(out, d.harborWebhooks())
 	case registry.TypeOCI:
 		return append(out, d.otherWebhooks())
+	default:
+		// The embedded registry needs no webhooks, so the agent's HTTP port may be closed to other machines. That
+		// also hides the metrics. With any other registry, the port is open anyway.
+		return append(out, d.reachableMetrics())
 	}
-	// This member has the embedded registry. Only then are the metrics checked: with any other registry, the
-	// HTTP port is open anyway, for that registry's webhooks.
-	return append(out, d.reachableMetrics())
 }
 
 // versionIf returns the version of an essential that a member either has (1) or lacks (0).
@@ -123,6 +125,7 @@ func pushPasswords(file string) *adminv1.Essential {
 	}
 
 	essential.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
+	// A file that can't be read counts as missing, so the version stays 0.
 	data, err := files.ReadFile(file)
 	info, statErr := os.Stat(file)
 	if err != nil || statErr != nil {
@@ -149,21 +152,27 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 func Compare(members []*adminv1.DoctorResponse) {
 	isMembersDifferCheck := func(c *adminv1.Check) bool { return c.GetName() == "problem: "+cause.MembersDiffer }
 	for _, m := range members {
-		// Remove the problem that the members differ, because the comparison below finds the same differences,
-		// and also which file is newer.
+		// A member may have reported the general problem that the members differ. Drop that check if there is
+		// something to compare, because the warnings below name the same differences, and which file is newer.
 		if len(members) > 1 {
 			m.Checks = slices.DeleteFunc(m.Checks, isMembersDifferCheck)
 		}
 
 		compareSettings(m, members)
-		for _, own := range m.GetEssentials() {
-			site, best := newestEssential(members, own.GetName())
-			if areEquivalent(own, best) {
-				continue
-			}
-			fill := strings.NewReplacer("{site}", site).Replace
-			addWarning(m, Warn(own.GetName(), fill(own.GetProblem()), fill(own.GetMend())))
+		compareEssentials(m, members)
+	}
+}
+
+// compareEssentials adds a warning to a member's response for each essential of which another member has a newer
+// version.
+func compareEssentials(resp *adminv1.DoctorResponse, members []*adminv1.DoctorResponse) {
+	for _, own := range resp.GetEssentials() {
+		site, newest := newestEssential(members, own.GetName())
+		if areEquivalent(own, newest) {
+			continue
 		}
+		withSite := strings.NewReplacer("{site}", site)
+		addWarning(resp, Warn(own.GetName(), withSite.Replace(own.GetProblem()), withSite.Replace(own.GetMend())))
 	}
 }
 

@@ -21,6 +21,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// This file checks the site's group. Its texts, and the field Roster.Root, call the leader of a group its root.
+
 // lostMajoritySection names the section of the manual for a group that can't elect a leader any more.
 const lostMajoritySection = `"A group that lost its majority for good" in docs/members.md`
 
@@ -66,7 +68,7 @@ func (d *Doctor) suggestRaftMembers() string {
 			continue
 		}
 		if _, listed := d.Config.Raft.Members[m.GetSite()]; listed && m.GetSite() != d.Config.Site {
-			return ""
+			return "" // one other member is enough to find the group
 		}
 		if m.GetRaftAddress() != "" {
 			entries = append(entries, fmt.Sprintf("%s: %q", m.GetSite(), m.GetRaftAddress()))
@@ -82,14 +84,16 @@ func (d *Doctor) suggestRaftMembers() string {
 // checkClones returns a failed check for each cloned machine in this group or below it. A machine counts as
 // cloned if two agents claim to be the same site.
 func (d *Doctor) checkClones() (checks []Check) {
-	// Each reason is a text that describes one cloned site. It is empty if the site is not cloned.
-	reasons := map[string]bool{d.Node.Roster().Cloned: true}
+	// Each reason is a text that describes one cloned site. The roster and a report may have the same one.
+	reasons := map[string]bool{}
+	if reason := d.Node.Roster().Cloned; reason != "" {
+		reasons[reason] = true
+	}
 	for _, h := range d.Node.Health().Sites {
-		if h.GetCloned() {
+		if h.GetCloned() && h.GetReason() != "" {
 			reasons[h.GetReason()] = true
 		}
 	}
-	delete(reasons, "")
 
 	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
 		t := causes.Cloned(reason)
@@ -111,6 +115,8 @@ func (d *Doctor) checkEpoch() Check {
 		return Fail(name, problem, fix)
 	}
 
+	// A suspended headquarters has lost its data, is being restored, or was replaced. So another history below is
+	// not the fault of that group.
 	var divergedGroups []string
 	for _, g := range d.Node.Health().Groups {
 		if d.Node.HasOtherHistory(g) && !d.Node.Suspended() {
@@ -162,6 +168,14 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 			"let a third site join this group, such as a witness (docs/members.md)")
 	}
 
+	return d.checkSpareVoters(voters, consequence)
+}
+
+// checkSpareVoters returns the quorum check of a group that has a leader and at least three voters. It warns if
+// any voter is down. consequence says what happens while the group has no majority.
+func (d *Doctor) checkSpareVoters(voters map[string]bool, consequence string) Check {
+	const name = "quorum"
+
 	// Find the voters that are down. The list is empty except at the leader, since any other member has only
 	// its own report.
 	var downVoters []string
@@ -172,8 +186,8 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 
 	// The group keeps its majority while fewer than half of its voters are down.
-	maxDown := (numVoters - 1) / 2
-	text := phrase.Count(numVoters, "member") + " with a vote"
+	maxDown := (len(voters) - 1) / 2
+	text := phrase.Count(len(voters), "member") + " with a vote"
 	if len(downVoters) > 0 {
 		text += fmt.Sprintf(", of which %s can't be reached now", strings.Join(downVoters, ", "))
 		if spare := maxDown - len(downVoters); spare > 0 {
@@ -185,7 +199,7 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 
 	text += fmt.Sprintf(", of which %d may be down", maxDown)
-	if d.Node.Roster().Root != d.Config.Site {
+	if isLeader := d.Node.Roster().Root == d.Config.Site; !isLeader {
 		text += ", including those that are down now"
 	}
 	return pass(name, text)
@@ -208,11 +222,11 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 		return Fail(name, text, "give this site its earlier name, or an empty dataDir"+meanwhile)
 	}
 
-	// Replaced lists the voters that have lost their disks. If the remaining voters are no majority, the group
-	// must be created again.
-	if lost := d.Node.Replaced(ctx); numVoters > 0 && numVoters-len(lost) < majority {
+	// If the voters that still have their disks are no majority, the group must be created again.
+	lostDisks := d.Node.Replaced(ctx)
+	if numVoters > 0 && numVoters-len(lostDisks) < majority {
 		text += fmt.Sprintf("; the disk of %s was lost, so the other members can never elect a root",
-			strings.Join(lost, ", "))
+			strings.Join(lostDisks, ", "))
 		return Fail(name, text, "create the group again, see "+lostMajoritySection+meanwhile)
 	}
 	return Fail(name, text, "start the members that are down, or fix the network between them"+meanwhile)
@@ -220,6 +234,7 @@ func (d *Doctor) checkWithoutLeader(ctx context.Context, numVoters int) Check {
 
 // MemberUnreachable returns a failed check with the given name, for a member whose request failed with err.
 func (d *Doctor) MemberUnreachable(name, site string, err error) Check {
+	// An excluded site is one that the other agents refuse.
 	if t := d.Overview.ExclusionProblem(site); t != nil {
 		return Fail(name, "it can't be asked: "+t.GetSummary(), t.GetMend())
 	}
@@ -290,13 +305,11 @@ func (d *Doctor) checkParentClock(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	resp, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
-
-	// Measure how far this site's clock is ahead at once, before more time passes. The result is used only if
-	// the request succeeded.
-	ahead := d.Env.Since(resp.GetNow().AsTime())
 	if err != nil || resp.GetNow() == nil {
 		return nil
 	}
+
+	ahead := d.Env.Since(resp.GetNow().AsTime())
 	parentDoubtsClock := resp.GetMachineTime() != nil
 	if parentDoubtsClock || ahead.Abs() <= clock.Tolerance {
 		return nil

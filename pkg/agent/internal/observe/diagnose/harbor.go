@@ -52,15 +52,16 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	defer cancel()
 
 	client, err := d.Webhooks.Harbor()
-	if client == nil && err == nil {
+	if err != nil {
+		return projectsNotListed(err)
+	}
+	if client == nil {
 		return nil // the registry is not a Harbor
 	}
-	var projects []harbor.Project
-	if err == nil {
-		projects, err = client.Projects(ctx)
-	}
+
+	projects, err := client.Projects(ctx)
 	if err != nil {
-		return []Check{Unknown(harborRightsCheckName, "Harbor does not list its projects: "+wording.Error(err))}
+		return projectsNotListed(err)
 	}
 	version, err := client.Version(ctx)
 	if err != nil {
@@ -68,7 +69,8 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	}
 
 	setupCommand := d.Explainer.HarborSetup(false /* updateConfig */)
-	rights := harborrights.For(version, d.Config.Webhook.URL != "")
+	managesWebhooks := d.Config.Webhook.URL != ""
+	rights := harborrights.For(version, managesWebhooks)
 	var out []Check
 	if err := harborrights.CheckVersion(version); err != nil {
 		out = append(out, Warn(harborRightsCheckName, err.Error(), "after the upgrade, "+asAdministrator+setupCommand))
@@ -84,12 +86,19 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 		out = append(out, d.checkProjectWebhooks(ctx, client, projects, setupCommand))
 		out = append(out, d.checkRemovedMembers(ctx, client, projects)...)
 	}
+
+	// If headquarters has several Harbors, the "masters", point out which of their settings are compared.
 	if harborprojects.HasOtherHarbor(d.Config, d.Node.Catalog()) {
 		out = append(out, pass("masters",
 			"status compares the visibility, the robots and the tag rules that their agents may read; "+
 				problem.NotCompared.GetText()))
 	}
 	return out
+}
+
+// projectsNotListed returns the result of CheckHarbor if err keeps it from listing the projects.
+func projectsNotListed(err error) []Check {
+	return []Check{Unknown(harborRightsCheckName, "Harbor does not list its projects: "+wording.Error(err))}
 }
 
 // projectToCheck returns the project in which the rights are checked. It prefers a user's project, since CheckRights
@@ -115,10 +124,11 @@ func checkHarborRights(
 
 	// System-wide rights can be checked only if the account may read its own robot entry. The error is ignored
 	// here, since checkAccount reports it.
-	uncheckedSystemRights := slices.DeleteFunc(slices.Clone(rights), func(r harbor.Right) bool { return !r.System })
-	if robot, _ := client.OwnRobot(ctx); robot != nil {
-		missing = append(missing, robot.Lacks(uncheckedSystemRights)...)
-		uncheckedSystemRights = nil
+	systemRights := slices.DeleteFunc(slices.Clone(rights), func(r harbor.Right) bool { return !r.System })
+	robot, _ := client.OwnRobot(ctx)
+	canCheckSystemRights := robot != nil
+	if canCheckSystemRights {
+		missing = append(missing, robot.Lacks(systemRights)...)
 	}
 
 	if len(missing) > 0 {
@@ -130,9 +140,9 @@ func checkHarborRights(
 	}
 
 	detail := "the account has all that the agent needs in project " + project.Name
-	if len(uncheckedSystemRights) > 0 {
+	if !canCheckSystemRights && len(systemRights) > 0 {
 		var names []string
-		for _, r := range uncheckedSystemRights {
+		for _, r := range systemRights {
 			names = append(names, r.String())
 		}
 		detail += "; Harbor does not tell whether it also has " + strings.Join(names, ", ")
@@ -145,16 +155,7 @@ func checkHarborRights(
 // the request. It returns nil if the site has no image.
 func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, setupCommand string) []Check {
 	const name = "registry: read an image"
-
-	// Find any ref that has an image here. Base is the digest that this site last delivered for the ref. The
-	// error is ignored, since another check reports a failing store.
-	var ref catalog.Ref
-	var digest string
-	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) bool {
-		ref = r
-		digest = st.Base
-		return digest == "" // continue until a ref has an image
-	})
+	ref, digest := d.anyImage()
 	if digest == "" {
 		return nil
 	}
@@ -181,6 +182,18 @@ func (d *Doctor) checkImageAccess(ctx context.Context, client *harbor.Client, se
 		return []Check{Warn(name, detail, asAdministrator+setupCommand)}
 	}
 	return []Check{pass(name, "Harbor refuses no request for an image outside of fanout's own project")}
+}
+
+// anyImage returns some ref that has an image at this site, and the digest of that image. The digest is empty if
+// there is no such ref.
+func (d *Doctor) anyImage() (ref catalog.Ref, digest string) {
+	// The error is ignored, since another check reports a failing store.
+	_ = d.Refs.Each(func(r catalog.Ref, st refs.Stored) (goOn bool) {
+		ref = r
+		digest = st.Base // the digest that this site last delivered for the ref
+		return digest == ""
+	})
+	return ref, digest
 }
 
 // checkAccount checks when the agent's robot account expires. rights are the rights that the account can have
@@ -210,6 +223,8 @@ func (d *Doctor) checkAccount(
 		return []Check{pass(name, robot.Name+" does not expire").withCause(cause.AccountExpires)}
 	}
 
+	// The check passes while the expiry is far away. Otherwise applyProblems makes it a warning or a failure, and
+	// only then keeps its fix.
 	end := robot.Expiry()
 	check := pass(name, robot.Name+" expires on "+end.Format(time.DateOnly)+"; then this site receives and publishes nothing")
 	check.Fix = "extend it in Harbor, or let it never expire: " + asAdministrator + setupCommand
@@ -218,53 +233,59 @@ func (d *Doctor) checkAccount(
 	return []Check{applyProblems(check.withCause(cause.AccountExpires), problems)}
 }
 
-// checkProjectWebhooks checks whether each project has a webhook. If webhook.url is set, the agent manages the
-// webhooks itself. The check then creates the missing ones, and also tests whether Harbor can reach this
-// agent.
+// withoutWebhooksText is the consequence of a webhook that is missing, or does not arrive.
+const withoutWebhooksText = "pushes are found only by the sweep"
+
+// checkProjectWebhooks checks whether each project has a webhook.
 func (d *Doctor) checkProjectWebhooks(
 	ctx context.Context, client *harbor.Client, projects []harbor.Project, setupCommand string,
 ) Check {
 	const name = projectWebhooksCheckName
-	const consequence = "pushes are found only by the sweep"
 	fix := asAdministrator + setupCommand
 	if len(projects) == 0 {
 		return Unknown(name, "Harbor shows the agent no project")
 	}
-
-	if d.Config.Webhook.URL != "" {
-		// Check all projects again, including those whose webhook was correct a short time ago.
-		if err := d.Webhooks.Ensure(ctx, true /* recheckAll */); err != nil {
-			if harborrights.RefusesAddress(err) {
-				fix = fixAllowWebhooks
-			}
-			return Warn(name, "the agent can't give all projects a webhook, so "+consequence+": "+wording.Error(err), fix)
-		}
-
-		arrives, whyUntested := d.testWebhook(ctx)
-		switch {
-		case whyUntested != "":
-			return pass(name, fmt.Sprintf(
-				"each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s",
-				d.Config.Webhook.URL, whyUntested))
-		case !arrives:
-			return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+consequence,
-				"let Harbor's containers reach that address, or set another one with: "+
-					d.Explainer.HarborSetup(true /* updateConfig */)+" --webhook ADDRESS; "+
-					"check that its jobservice runs; "+fixAllowWebhooks)
-		}
-		return pass(name, "each project reports its pushes to "+d.Config.Webhook.URL)
+	if managesWebhooks := d.Config.Webhook.URL != ""; managesWebhooks {
+		return d.checkManagedWebhooks(ctx, fix)
 	}
 
-	// The agent does not manage the webhooks, so only check that each project has one.
 	withoutWebhook, err := client.WithoutWebhook(ctx, projects)
 	switch {
 	case err != nil:
 		return Warn(name, "the account may not see whether each project has one", fix)
 	case len(withoutWebhook) > 0:
 		names := phrase.List(withoutWebhook, maxNamedProjects)
-		return Warn(name, fmt.Sprintf("missing in %s, so %s", names, consequence), fix)
+		return Warn(name, fmt.Sprintf("missing in %s, so %s", names, withoutWebhooksText), fix)
 	}
 	return pass(name, "each project has one")
+}
+
+// checkManagedWebhooks is checkProjectWebhooks for an agent that manages the webhooks itself. It creates the
+// missing ones, and tests whether Harbor can reach this agent. fix is the usual advice if they can't be created.
+func (d *Doctor) checkManagedWebhooks(ctx context.Context, fix string) Check {
+	const name = projectWebhooksCheckName
+
+	// Check all projects again, including those whose webhook was correct a short time ago.
+	if err := d.Webhooks.Ensure(ctx, true /* recheckAll */); err != nil {
+		if harborrights.RefusesAddress(err) {
+			fix = fixAllowWebhooks
+		}
+		return Warn(name, "the agent can't give all projects a webhook, so "+withoutWebhooksText+": "+wording.Error(err), fix)
+	}
+
+	arrives, whyUntested := d.testWebhook(ctx)
+	switch {
+	case whyUntested != "":
+		return pass(name, fmt.Sprintf(
+			"each project has a webhook to %s; whether Harbor reaches that address was not tested, since %s",
+			d.Config.Webhook.URL, whyUntested))
+	case !arrives:
+		return Warn(name, "Harbor did not report a push to "+d.Config.Webhook.URL+", so "+withoutWebhooksText,
+			"let Harbor's containers reach that address, or set another one with: "+
+				d.Explainer.HarborSetup(true /* updateConfig */)+" --webhook ADDRESS; "+
+				"check that its jobservice runs; "+fixAllowWebhooks)
+	}
+	return pass(name, "each project reports its pushes to "+d.Config.Webhook.URL)
 }
 
 // checkRemovedMembers warns about each removed member to which Harbor still sends webhooks. Harbor retries
