@@ -92,7 +92,7 @@ func (d *Doctor) checkRolloutAddresses() Check {
 	switch {
 	case d.Config.Rollouts.Checks != nil:
 		return pass(name, "they may ask only addresses in rollouts.checks")
-	case d.Identity == nil:
+	case d.Identity == nil: // no TLS
 		return pass(name, "they may ask any address; without TLS, only users of this machine can start a rollout")
 	}
 	return Warn(name, "whoever starts a rollout can make this agent ask any address that it reaches",
@@ -101,27 +101,37 @@ func (d *Doctor) checkRolloutAddresses() Check {
 
 // checkCertificates checks the expiry of this site's certificate, of the CA, and of the certificates in
 // http.tls and registry.tls.
-func (d *Doctor) checkCertificates(now time.Time) []Check {
-	out := []Check{pass("certificate", "no TLS: only loopback addresses are used")}
-	if d.Identity != nil {
-		authority := applyProblems(readCertificate("certificate authority", d.Config.TLS.CA, notice.Authority, now))
-		out = []Check{d.checkOwnCertificate(now), authority.withCause(cause.AuthorityExpires)}
+func (d *Doctor) checkCertificates(now time.Time) (out []Check) {
+	if usesTLS := d.Identity != nil; usesTLS {
+		authority := checkCertificateFile("certificate authority", d.Config.TLS.CA, notice.Authority, now)
+		out = append(out, d.checkOwnCertificate(now), authority.withCause(cause.AuthorityExpires))
+	} else {
+		out = append(out, pass("certificate", "no TLS: only loopback addresses are used"))
 	}
+
 	if file := d.Config.HTTP.TLS.Cert; file != "" {
-		c := applyProblems(readCertificate("http.tls certificate", file, notice.HTTP, now))
+		c := checkCertificateFile("http.tls certificate", file, notice.HTTP, now)
 		out = append(out, c.withCause(cause.HTTPCertificateExpires))
 	}
 	if file := d.Config.Registry.TLS.Cert; file != "" {
-		c := applyProblems(readCertificate("registry.tls certificate", file, notice.Registry, now))
+		c := checkCertificateFile("registry.tls certificate", file, notice.Registry, now)
 		out = append(out, c.withCause(cause.RegistryCertificateExpires))
 	}
 	return out
+}
+
+// checkCertificateFile checks the expiry of the certificate in a file. If the expiry is a problem, applyProblems
+// turns the passed check into a warning or a failure. It drops the fix of a check that still passes.
+func checkCertificateFile(name, file string, kind notice.Kind, now time.Time) Check {
+	check, problems := readCertificate(name, file, kind, now)
+	return applyProblems(check, problems)
 }
 
 // checkOwnCertificate checks whether the certificate of this site is revoked, is not valid yet, or is about to
 // expire.
 func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	const name = "certificate"
+	// Refuse returns the error with which this agent would refuse a peer that has this certificate.
 	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
 		fix := overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()
 		return Fail(name, err.Error(), fix).withCause(cause.Revoked)
@@ -135,9 +145,10 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 		return checkRenewal(d.Issuer.Problem(), d.Identity.NotAfter(), now)
 	}
 
-	c, found := readCertificate(name, d.Config.TLS.Cert, notice.Fabric, now)
+	// A person must renew this certificate. The check already has a fix if the file can't be read.
+	c, problems := readCertificate(name, d.Config.TLS.Cert, notice.Fabric, now)
 	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
-	return applyProblems(c.withCause(cause.CertificateExpires), found)
+	return applyProblems(c.withCause(cause.CertificateExpires), problems)
 }
 
 // ClockBehind returns an explanation if the site's certificate is not valid yet, which suggests that this
@@ -169,8 +180,9 @@ func readCertificate(name, file string, kind notice.Kind, now time.Time) (Check,
 		return Fail(name, file+" has no certificate", "put a certificate into "+file), nil
 	}
 
-	found := problem.OfExpiry(kind, chosen.NotAfter, chosen.NotAfter.Sub(chosen.NotBefore), now)
-	return pass(name, file+" "+describeValidity(chosen.NotAfter, now)), found
+	lifetime := chosen.NotAfter.Sub(chosen.NotBefore)
+	problems := problem.OfExpiry(kind, chosen.NotAfter, lifetime, now)
+	return pass(name, file+" "+describeValidity(chosen.NotAfter, now)), problems
 }
 
 // chooseCertificate returns the first certificate, or nil if there is none. If that is an authority, it returns the
@@ -204,11 +216,12 @@ func describeValidity(end, now time.Time) string {
 // last renewal failed, or "" if that renewal succeeded.
 func checkRenewal(failure string, end, now time.Time) Check {
 	check := pass("certificate", "it "+describeValidity(end, now)+"; it renews itself").withCause(cause.CertificateExpires)
-	if failure == "" && now.Before(end) {
-		return check
+	renewalFails := failure != ""
+	if !renewalFails && now.Before(end) {
+		return check // a near expiry is no problem while the renewal works
 	}
 
-	if failure != "" {
+	if renewalFails {
 		check.State = CheckWarn
 		check.Detail = "it " + describeValidity(end, now) + " and can't be renewed now: " + failure
 	}

@@ -19,22 +19,27 @@ func (d *Doctor) checkNotify() (checks []Check) {
 	return checks
 }
 
-// unknownNotifyGroups returns the groups that the key notify of the configuration names, but that are not in
-// the tree. It returns nil unless this site is the leader (IsRoot), since only the leader has the whole tree.
-func (d *Doctor) unknownNotifyGroups() (unknown []string) {
-	for _, n := range d.Config.Notify {
-		if n.Group != "" {
-			unknown = append(unknown, n.Group)
+// unknownNotifyGroups returns the groups to which the configured notification targets are limited, but that are
+// not in the tree.
+func (d *Doctor) unknownNotifyGroups() []string {
+	var named []string
+	for _, target := range d.Config.Notify {
+		if target.Group != "" {
+			named = append(named, target.Group)
 		}
 	}
-	if len(unknown) == 0 || !d.Node.IsRoot() {
+	if len(named) == 0 {
 		return nil
 	}
-
-	for _, g := range d.Node.Health().Groups {
-		unknown = slices.DeleteFunc(unknown, func(group string) bool { return group == g.GetGroup() })
+	if !d.Node.IsRoot() {
+		return nil // only the leader knows the whole tree
 	}
-	return unknown
+
+	inTree := map[string]bool{}
+	for _, g := range d.Node.Health().Groups {
+		inTree[g.GetGroup()] = true
+	}
+	return slices.DeleteFunc(named, func(group string) bool { return inTree[group] })
 }
 
 // TestNotify sends a test message to each notification target, and returns a check for each of them. actor is

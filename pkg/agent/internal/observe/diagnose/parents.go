@@ -19,7 +19,8 @@ import (
 )
 
 // parentAnswer is the result of asking the agent at an address of fabric.parents or fabric.fallbackParents for
-// its identity.
+// its identity. A fallback parent is a group further up, to which a group attaches while it can't reach its direct
+// parent.
 type parentAnswer struct {
 	addr string
 	// isFallback is true for an address of a fallback parent.
@@ -29,6 +30,8 @@ type parentAnswer struct {
 	isReplaced bool
 	// isPortOpen is true if the request timed out, although the port accepts connections.
 	isPortOpen bool
+	// proxy is the proxy through which the connection went, or "" if it was direct.
+	proxy string
 
 	identity *treev1.IdentifyResponse
 	err      error
@@ -37,58 +40,70 @@ type parentAnswer struct {
 // checkParents checks whether the group is attached to its parent, and whether a suitable parent answers at
 // each configured address. It returns nil at headquarters.
 //
-// The configured addresses are those of fabric.parents, followed by those of fabric.fallbackParents. The site
-// also learns the addresses of the current members of the groups above. The learned addresses are listed, but
-// not probed.
-func (d *Doctor) checkParents(ctx context.Context) []Check {
+// The site also learns the addresses of the current members of the groups above. The learned addresses are
+// listed, but not probed.
+func (d *Doctor) checkParents(ctx context.Context) (checks []Check) {
 	if d.Config.Headquarters() {
 		return nil
 	}
 
 	above := d.Node.Above()
 	roster := d.Node.Roster()
-	addrs := above.Configured()
+	isAttached := roster.Parent != ""
 	formerAddrs := slices.Concat(above.Parent.Former, above.Fallback.Former)
 
-	// Ask each configured address who answers there.
-	answers := make([]parentAnswer, len(addrs))
-	checks := inParallel(len(addrs), func(i int) Check {
-		a := parentAnswer{addr: addrs[i], isFallback: i >= len(above.Parent.Configured)}
-		a.isReplaced = roster.Parent != "" && slices.Contains(formerAddrs, a.addr)
-		a.identity, a.err = d.identify(ctx, addrs[i])
-		a.isPortOpen = status.Code(a.err) == codes.DeadlineExceeded && d.dial(ctx, a.addr) == nil
-		answers[i] = a
-
-		c := evaluateParent(d.Config.Group, d.Config.Site, a)
-		if proxy := d.Peers.Dialer.LastRoute(a.addr).Proxy; proxy != "" {
-			c.Detail += "; the connection goes through the proxy " + proxy +
-				" of the environment, since a direct one fails"
-		}
-		return c
+	addrs := above.Configured() // those of fabric.parents, followed by those of fabric.fallbackParents
+	answers := inParallel(len(addrs), func(i int) parentAnswer {
+		a := d.askParent(ctx, addrs[i])
+		a.isFallback = i >= len(above.Parent.Configured)
+		a.isReplaced = isAttached && slices.Contains(formerAddrs, a.addr)
+		return a
 	})
 
+	for _, a := range answers {
+		c := evaluateParent(d.Config.Group, d.Config.Site, a)
+		if a.proxy != "" {
+			c.Detail += "; the connection goes through the proxy " + a.proxy +
+				" of the environment, since a direct one fails"
+		}
+		checks = append(checks, c)
+	}
 	if learned := above.Learned(); len(learned) > 0 {
 		checks = append(checks, pass("learned parents", strings.Join(learned, ", ")))
 	}
+
 	// The group may be attached to a fallback parent at a learned address, which was not probed. Add an answer
 	// for that parent, so that evaluateAttachment recognizes it as a fallback.
 	if len(above.Fallback.Learned) > 0 {
 		identity := &treev1.IdentifyResponse{Group: above.Fallback.Group}
 		answers = append(answers, parentAnswer{isFallback: true, identity: identity})
 	}
-
-	attachment := evaluateAttachment(d.Config.Group, roster.Root, roster.Parent, answers)
-	if why := d.Node.Detached(); why != "" && attachment.State == CheckFail {
-		attachment.Detail += ": " + why
-	}
-
-	// This group is attached, but a group above it may be cut off from its own parent.
-	if cut := d.Node.Roster().CutOff; cut != nil && attachment.State == CheckOK {
-		detail := fmt.Sprintf("%s; above, %s %s", attachment.Detail, cut.GetGroup(), overview.DescribeCutOff(cut))
-		attachment = Warn(attachment.Name, detail,
-			"run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")
-	}
+	attachment := d.refineAttachment(evaluateAttachment(d.Config.Group, roster.Root, roster.Parent, answers))
 	return append([]Check{attachment.withCause(cause.NoParent)}, checks...)
+}
+
+// askParent asks who answers at a configured address.
+func (d *Doctor) askParent(ctx context.Context, addr string) parentAnswer {
+	a := parentAnswer{addr: addr}
+	a.identity, a.err = d.identify(ctx, addr)
+	if status.Code(a.err) == codes.DeadlineExceeded {
+		a.isPortOpen = d.dial(ctx, addr) == nil
+	}
+	a.proxy = d.Peers.Dialer.LastRoute(addr).Proxy
+	return a
+}
+
+// refineAttachment adds to the result of evaluateAttachment why the group is detached, or that a group above it
+// is cut off from its own parent.
+func (d *Doctor) refineAttachment(c Check) Check {
+	if why := d.Node.Detached(); why != "" && c.State == CheckFail {
+		c.Detail += ": " + why
+	}
+	if cut := d.Node.Roster().CutOff; cut != nil && c.State == CheckOK {
+		detail := fmt.Sprintf("%s; above, %s %s", c.Detail, cut.GetGroup(), overview.DescribeCutOff(cut))
+		return Warn(c.Name, detail, "run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")
+	}
+	return c
 }
 
 // evaluateAttachment checks whether a group is attached to its direct parent, which is hq for the group hq/gd.
@@ -109,18 +124,27 @@ func evaluateAttachment(group, leader, parent string, answers []parentAnswer) Ch
 
 	// The group is attached to another group than its direct parent. That is temporary if the other group is
 	// configured only as a fallback.
-	parentAnswersAt := func(fallback bool) bool {
-		return slices.ContainsFunc(answers, func(a parentAnswer) bool {
-			return a.isFallback == fallback && a.identity.GetGroup() == parent
-		})
-	}
-	isOnlyFallback := parentAnswersAt(true /* fallback */) && !parentAnswersAt(false /* fallback */)
-	if isOnlyFallback {
+	if isOnlyFallback(parent, answers) {
 		return Warn(name, fmt.Sprintf("attached to the fallback parent %s: %s could not be reached", parent, directParent),
 			"start the agents of "+directParent+", or fix the network to them; the group returns to them by itself")
 	}
 	return Warn(name, fmt.Sprintf("attached to %s instead of %s, which neither knows this group nor forwards "+
 		"content to it", parent, directParent), fixParents(directParent))
+}
+
+// isOnlyFallback reports whether a group has answered at a fallback address, and at no other address.
+func isOnlyFallback(group string, answers []parentAnswer) bool {
+	hasAnswered := false
+	for _, a := range answers {
+		if a.identity.GetGroup() != group {
+			continue
+		}
+		if !a.isFallback {
+			return false
+		}
+		hasAnswered = true
+	}
+	return hasAnswered
 }
 
 // fixParents returns the fix for the case that fabric.parents names agents of another group than the direct
@@ -144,7 +168,7 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 
 	name := "parent at " + answer.addr
 	directParent := grouppath.Parent(group)
-	key, fixRemove := answer.keyAndFix(group)
+	fixRemove := answer.fixRemove(group)
 	peerGroup := answer.identity.GetGroup()
 	peer := fmt.Sprintf("%s of %s", answer.identity.GetSite(), peerGroup)
 	peerIsAbove := grouppath.Below(group, peerGroup)
@@ -153,15 +177,7 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 	case answer.isReplaced && !peerIsAbove:
 		return pass(name, "no member has this address any more, and the site has learned the current ones")
 	case answer.err != nil:
-		if detail, fix := peers.ExplainHandshake(answer.err); detail != "" {
-			return Warn(name, detail, fix)
-		}
-		if answer.isPortOpen {
-			return Warn(name, "it does not answer, although its port is open", "if that agent works, the network may drop "+
-				"large packets: correct its MTU, or set net.ipv4.tcp_mtu_probing=1 at both ends")
-		}
-		return Warn(name, "it does not answer ("+wording.Of(answer.err)+")",
-			"start that agent, fix the network to it, or remove the address from "+key)
+		return warnSilentParent(name, answer)
 	case peerGroup == group && answer.identity.GetSite() == site:
 		return Warn(name, "it is this agent itself, which can't be its own parent", fixRemove)
 	case peerGroup == group:
@@ -175,15 +191,33 @@ func evaluateParent(group, site string, answer parentAnswer) Check {
 	return pass(name, peer+" answers")
 }
 
-// keyAndFix returns the configuration key that lists the address, and the fix that advises an agent of the given group
-// to remove the address from it.
-func (a parentAnswer) keyAndFix(group string) (key, fixRemove string) {
-	if a.isFallback {
-		key = "fabric.fallbackParents"
-		return key, fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
+// warnSilentParent returns the warning for an address at which the request has failed.
+func warnSilentParent(name string, answer parentAnswer) Check {
+	if detail, fix := peers.ExplainHandshake(answer.err); detail != "" {
+		return Warn(name, detail, fix)
 	}
-	key = "fabric.parents"
-	return key, fmt.Sprintf("remove the address from %s, and name agents of %s there", key, grouppath.Parent(group))
+	if answer.isPortOpen {
+		return Warn(name, "it does not answer, although its port is open", "if that agent works, the network may drop "+
+			"large packets: correct its MTU, or set net.ipv4.tcp_mtu_probing=1 at both ends")
+	}
+	return Warn(name, "it does not answer ("+wording.Of(answer.err)+")",
+		"start that agent, fix the network to it, or remove the address from "+answer.configKey())
+}
+
+// configKey returns the configuration key that lists the address.
+func (a parentAnswer) configKey() string {
+	if a.isFallback {
+		return "fabric.fallbackParents"
+	}
+	return "fabric.parents"
+}
+
+// fixRemove returns the fix that advises an agent of the given group to remove the address.
+func (a parentAnswer) fixRemove(group string) string {
+	if a.isFallback {
+		return fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", a.configKey(), group)
+	}
+	return fmt.Sprintf("remove the address from %s, and name agents of %s there", a.configKey(), grouppath.Parent(group))
 }
 
 // identify asks the agent at a fabric address for its group and its site name.

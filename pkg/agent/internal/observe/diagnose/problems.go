@@ -82,33 +82,33 @@ var checkNameByProblem = map[string]string{
 
 // withProblems merges the list of problems into the checks of a site. group is the site's group.
 //
-// If a check has the same cause as a problem, that check only gets the problem's link to the manual. The other
-// problems, and all problems of the groups below, are added as warnings. They do not change the exit code:
-// only a failed check does.
+// A problem is added as a warning, unless a check already covers it. No check covers a problem of the groups
+// below. The warnings do not change the exit code: only a failed check does.
 func withProblems(checks []Check, problems []problem.Problem, group string) []Check {
 	for _, list := range groupByCause(problems, group) {
 		p := list[0]
-		if isBelow(p, group) {
+		isCovered := slices.ContainsFunc(checks, func(c Check) bool { return c.cause == p.Cause })
+		switch {
+		case isBelow(p, group):
 			checks = append(checks, problemCheck("below: "+p.Cause, list, group))
-			continue
-		}
-
-		covered := false
-		for i, c := range checks {
-			if c.cause != p.Cause {
-				continue
-			}
-			covered = true
-			if c.Fix != "" {
-				checks[i].manualLink = p.Manual()
-			}
-		}
-		if !covered {
+		case isCovered:
+			addManualLink(checks, p)
+		default:
 			name := cmp.Or(checkNameByProblem[p.Cause], "problem: "+p.Cause)
 			checks = replacePassed(checks, problemCheck(name, list, group))
 		}
 	}
 	return checks
+}
+
+// addManualLink gives a problem's link to the manual to the checks with the same cause. The link is printed after
+// the fix, so a check without a fix gets none.
+func addManualLink(checks []Check, p problem.Problem) {
+	for i, c := range checks {
+		if c.cause == p.Cause && c.Fix != "" {
+			checks[i].manualLink = p.Manual()
+		}
+	}
 }
 
 // replacePassed adds a check, and removes the passed checks of the same name.
@@ -126,6 +126,7 @@ func isBelow(p problem.Problem, group string) bool {
 // group get separate lists. Unreachable sites that are allowed to be offline are left out.
 func groupByCause(problems []problem.Problem, group string) (lists [][]problem.Problem) {
 	for _, p := range problems {
+		// The outage of a site that may be offline has only the severity Advice.
 		mayBeOffline := p.Cause == cause.Unreachable && p.Severity == problem.Advice
 		if mayBeOffline {
 			continue
@@ -135,10 +136,10 @@ func groupByCause(problems []problem.Problem, group string) (lists [][]problem.P
 			return list[0].Cause == p.Cause && isBelow(list[0], group) == isBelow(p, group)
 		})
 		if i < 0 {
-			i = len(lists)
-			lists = append(lists, nil)
+			lists = append(lists, []problem.Problem{p})
+		} else {
+			lists[i] = append(lists[i], p)
 		}
-		lists[i] = append(lists[i], p)
 	}
 	return lists
 }
@@ -150,14 +151,17 @@ const maxNamedGroups = 5
 // and counts the others. group is this site's group.
 func problemCheck(name string, list []problem.Problem, group string) Check {
 	first := list[0]
-	subject := list[0].Subject
+	subject := first.Subject
 	check := Warn(name, cmp.Or(first.Summary.GetText(), first.State), problemFix(first))
 
+	// Say what the problem is about, unless that is this group. A problem without a subject names the groups that
+	// it affects.
 	subjectName := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group)
 	if subjectName != "" && subject.Group != group {
 		check.Detail = subjectName + ": " + check.Detail
 	}
-	if subject == (problem.Subject{}) && len(first.Affected) > 0 {
+	hasNoSubject := subject == problem.Subject{}
+	if hasNoSubject && len(first.Affected) > 0 {
 		check.Detail = phrase.List(first.Affected, maxNamedGroups) + ": " + check.Detail
 	}
 	if len(list) > 1 {
@@ -216,7 +220,8 @@ func concernsHop(p problem.Problem, h *adminv1.WhyHop) bool {
 	if h.GetAway() != "" {
 		return false // the site does not answer, and may have fixed the problem after its last report
 	}
-	return p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot()
+	leader := h.GetRoot()
+	return p.Subject.Site == h.GetSite() || p.Subject.Site == leader
 }
 
 // problemDelayingRecords returns the problem that keeps records from a hop, or nil if none is known.

@@ -19,9 +19,12 @@ import (
 // such as Harbor's rule against vulnerable images. The check fails if the delivery of such a ref has failed,
 // and is a warning otherwise. It returns nil if there are no such refs.
 func (d *Doctor) checkPulls() []Check {
-	var texts []string
-	check := Warn("pulls", "", "").withCause(cause.PullRule) // The detail and the fix are filled in below.
-	numReasons := 0
+	var (
+		reasons     []string
+		fix         string // the fix for the last listed reason
+		numUnlisted int    // the refs whose reason did not fit into the list
+		hasFailed   bool
+	)
 
 	pending, _ := d.Refs.PendingRefs()
 	for p := range pending {
@@ -29,27 +32,31 @@ func (d *Doctor) checkPulls() []Check {
 			continue
 		}
 		if p.GetState() == refs.Failed {
-			check.State = CheckFail
+			hasFailed = true
 		}
 
-		// Several refs can have the same reason, which is listed only once.
-		text := causes.Reason(p).GetText()
-		if !slices.Contains(texts, text) {
-			numReasons++
-			if numReasons <= overview.MaxPushesNamed {
-				texts = append(texts, text)
-				check.Fix = p.GetTrouble().GetMend()
-			}
+		reason := causes.Reason(p).GetText()
+		switch {
+		case slices.Contains(reasons, reason):
+			// Several refs can have the same reason, which is listed only once.
+		case len(reasons) < overview.MaxPushesNamed:
+			reasons = append(reasons, reason)
+			fix = p.GetTrouble().GetMend()
+		default:
+			numUnlisted++
 		}
 	}
-	if numReasons == 0 {
+	if len(reasons) == 0 {
 		return nil
 	}
 
-	if numReasons > len(texts) {
-		texts = append(texts, fmt.Sprintf("%d more", numReasons-len(texts)))
+	if numUnlisted > 0 {
+		reasons = append(reasons, fmt.Sprintf("%d more", numUnlisted))
 	}
-	check.Detail = strings.Join(texts, "; ")
+	check := Warn("pulls", strings.Join(reasons, "; "), fix).withCause(cause.PullRule)
+	if hasFailed {
+		check.State = CheckFail
+	}
 	return []Check{check}
 }
 
@@ -67,39 +74,20 @@ func (d *Doctor) checkPullsBelow() (out []Check) {
 // maxProjectsAsked limits the number of projects whose rules checkRescans requests.
 const maxProjectsAsked = 20
 
-// checkRescans warns about projects with staged releases in which Harbor scans an image again, and refuses
-// pulls until the scan ends. That happens after each move of a tag, or after the end of a hold.
+// checkRescans warns about projects in which Harbor scans an image again, and refuses pulls until the scan ends.
+// That happens after each move of a tag, and after the end of a hold, which is an extra tag that protects a staged
+// image from garbage collection.
 //
-// A project is affected if it has two settings: pulls require a scan report (rules.Scanned), and images are
-// scanned on push (rules.ScanOnPush).
-func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
+// A project is affected if it has two settings: pulls require a scan report, and images are scanned on push.
+func (d *Doctor) checkRescans(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 
-	var rescanningProjects []string
-	needsScanReports := false
-	asked := map[string]bool{}
-
-	// Marked yields only the unusual records, which include those of staged images.
-	for rec := range d.Desired.Catalog().Marked() {
-		project := d.Explainer.ProjectHere(rec.GetRepository())
-		if asked[project] || !desired.HoldsContent(rec) || len(asked) == maxProjectsAsked {
-			continue
-		}
-		asked[project] = true
-		rules, err := d.Registry.PullRules(ctx, rec.GetRepository())
-		if err != nil || !rules.Scanned {
-			continue
-		}
-		needsScanReports = true
-		if rules.ScanOnPush {
-			rescanningProjects = append(rescanningProjects, project)
-		}
+	requiresScans, rescanningProjects := d.readScanRules(ctx)
+	if !requiresScans {
+		return nil
 	}
-
-	if needsScanReports {
-		checks = d.checkScansOfHolds(ctx)
-	}
+	checks := d.checkScansOfHolds(ctx)
 
 	// Headquarters gets no warning, because it needs the scan on push for the images that people push there.
 	if len(rescanningProjects) == 0 || d.Config.Headquarters() {
@@ -109,6 +97,35 @@ func (d *Doctor) checkRescans(ctx context.Context) (checks []Check) {
 		fmt.Sprintf("in %s (%s), Harbor scans an image again when a tag moves to it, and refuses pulls until that scan ends",
 			phrase.Count(len(rescanningProjects), "project"), strings.Join(rescanningProjects, ", ")),
 		`turn off "Automatically scan images on push" there; the agent asks for the scans that are missing`))
+}
+
+// readScanRules reads the rules of the projects that have held images. requiresScans reports whether any of them
+// requires a scan report for pulls. rescanningProjects lists those that, in addition, scan on push. A project whose
+// rules can't be read is skipped.
+func (d *Doctor) readScanRules(ctx context.Context) (requiresScans bool, rescanningProjects []string) {
+	asked := map[string]bool{}
+
+	// Marked yields only the unusual records, which include those of staged images.
+	for rec := range d.Desired.Catalog().Marked() {
+		if len(asked) == maxProjectsAsked {
+			break
+		}
+		project := d.Explainer.ProjectHere(rec.GetRepository())
+		if asked[project] || !desired.HoldsContent(rec) {
+			continue
+		}
+		asked[project] = true
+
+		rules, err := d.Registry.PullRules(ctx, rec.GetRepository())
+		if err != nil || !rules.Scanned {
+			continue
+		}
+		requiresScans = true
+		if rules.ScanOnPush {
+			rescanningProjects = append(rescanningProjects, project)
+		}
+	}
+	return requiresScans, rescanningProjects
 }
 
 // checkScansOfHolds warns if Harbor scans the copies of images in registry.HeldRepository.

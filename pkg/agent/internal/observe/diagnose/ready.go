@@ -41,12 +41,12 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 	numBatches := (len(needs) + wait.ParallelSteps - 1) / wait.ParallelSteps
 	resp.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64(numBatches)
 
-	// Quotas are requested only if the first check finds that the registry answers.
-	checks := []Check{d.CheckRegistryAnswers(ctx), d.checkSpoolSpace(needs)}
+	ping := d.CheckRegistryAnswers(ctx)
+	checks := []Check{ping, d.checkSpoolSpace(needs)}
 	if d.Config.Registry.Type == "embedded" {
 		checks = append(checks, d.checkRegistrySpace(ctx, needs))
 	}
-	if d.Config.Registry.Type == registry.TypeHarbor && checks[0].State == CheckOK {
+	if d.Config.Registry.Type == registry.TypeHarbor && ping.State == CheckOK {
 		checks = append(checks, d.checkQuotas(ctx, needs)...)
 	}
 
@@ -66,20 +66,20 @@ func (d *Doctor) CheckRegistryAnswers(ctx context.Context) Check {
 	return d.registryFailed("registry", err, fixLogin)
 }
 
-// checkSpoolSpace checks whether the disk has room for the largest blob to pass through the spool. A blob that
-// does not fit into the spool as a whole passes in parts, and needs only the room for these.
+// checkSpoolSpace checks whether the disk has room for the largest blob to pass through the spool, where the
+// agent keeps the blobs that it fetches.
 func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 	const name = "spool"
-	largest := int64(0)
+	largestBlob := int64(0)
 	for _, n := range needs {
-		if n.GetBytes() > 0 {
-			largest = max(largest, n.GetLargest())
+		if hasMissingBytes := n.GetBytes() > 0; hasMissingBytes {
+			largestBlob = max(largestBlob, n.GetLargest())
 		}
 	}
 
 	used, _ := d.Spool.Usage()
-	// From here on, largest is the room that the blob needs. WindowRoom is the room for its parts.
-	largest = min(largest, d.Spool.WindowRoom(largest))
+	// A blob that does not fit into the spool as a whole passes in parts, which need only WindowRoom.
+	neededRoom := min(largestBlob, d.Spool.WindowRoom(largestBlob))
 	freeBytes, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {
 		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
@@ -88,8 +88,8 @@ func (d *Doctor) checkSpoolSpace(needs []*adminv1.Need) Check {
 	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(freeBytes),
 		phrase.Bytes(used))
 	// The bytes in the spool count as available, since they are evicted when space is needed.
-	if freeBytes+used < largest+d.Disk.MinSpoolBytes() {
-		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
+	if freeBytes+used < neededRoom+d.Disk.MinSpoolBytes() {
+		return Fail(name, text+"; a blob of "+phrase.Bytes(neededRoom)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}
 	return pass(name, text)
@@ -124,6 +124,10 @@ func (d *Doctor) checkQuotas(ctx context.Context, needs []*adminv1.Need) []Check
 	repoByProject := map[string]string{}
 	for _, n := range needs {
 		project := d.Explainer.ProjectHere(n.GetRepository())
+
+		// Content that is only mounted from another repository counts against the quota, too. So take the highest of
+		// three estimates: the caller's figure for the quota, the bytes to fetch, and the bytes to mount from this
+		// site's private copy of the image.
 		bytesToMount := d.Registry.BytesToMount(n.GetRepository(), n.GetDigest())
 		neededBytes[project] += max(n.GetCounted(), n.GetBytes(), bytesToMount)
 		repoByProject[project] = n.GetRepository()
