@@ -217,12 +217,8 @@ func (n *Node) countConnected() float64 {
 // Run takes part in the group until ctx ends, and then returns nil. A leader transfers its leadership before
 // it returns. Run may be called only once.
 func (n *Node) Run(ctx context.Context) (err error) {
-	n.mu.Lock()
-	alreadyStarted := n.started
-	n.started = true
-	n.mu.Unlock()
-	if alreadyStarted {
-		return errors.New("a node runs once")
+	if err := n.markStarted(); err != nil {
+		return err
 	}
 	defer close(n.stopped)
 
@@ -262,12 +258,27 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		err = errors.Join(err, fmt.Errorf("stopping raft: %w", e))
 	}
 
-	// Wait for the goroutines that serve streams, and let no new ones start.
+	n.awaitStreams()
+	return err
+}
+
+// markStarted records that Run was called. It returns an error if Run was called before.
+func (n *Node) markStarted() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.started {
+		return errors.New("a node runs once")
+	}
+	n.started = true
+	return nil
+}
+
+// awaitStreams waits for the goroutines that serve streams, and lets no new ones start.
+func (n *Node) awaitStreams() {
 	n.mu.Lock()
 	n.ended = true
 	n.mu.Unlock()
 	n.streams.Wait()
-	return err
 }
 
 // runWorkers runs the background goroutines of a member until ctx ends or the state machine breaks. It returns
@@ -275,6 +286,8 @@ func (n *Node) Run(ctx context.Context) (err error) {
 func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error {
 	// The workers do not stop as soon as ctx ends, because the transfer of the leadership still needs them.
 	workerCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	// On return, the deferred calls first release the workers that wait for the disk, then cancel all workers,
+	// and finally wait for them.
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
@@ -296,7 +309,7 @@ func (n *Node) runWorkers(ctx context.Context, r *raft.Raft, disk *raftio.Disk) 
 
 	select {
 	case <-ctx.Done():
-		// A stop with the cause errKilled acts like a crash, which transfers nothing.
+		// Tests stop a node with the cause errKilled to simulate a crash, which transfers nothing.
 		if !errors.Is(context.Cause(ctx), errKilled) {
 			n.transferLeadershipOnStop(r)
 		}

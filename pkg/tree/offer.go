@@ -23,7 +23,7 @@ type offer struct {
 	demand *catalogv1.Scope
 
 	// part is the offer itself: the child's demand, limited to the repositories whose records this group has.
-	// It is nil until view has computed it.
+	// It is nil until view has computed it for the current demand.
 	part *catalogv1.Scope
 	// scopeHash is the hash of the repositories that this group's catalog covered when view last computed the
 	// offered part.
@@ -54,7 +54,10 @@ func (o *offer) setDemand(demand *catalogv1.Scope) {
 // hasGrown reports whether the offered part now has repositories that were not announced to the child. It is
 // false until a message was sent.
 func (o *offer) hasGrown() bool {
-	return o.hasSent && !proto.Equal(o.announced, o.part) && !catalog.Covers(o.announced, o.part)
+	if !o.hasSent || proto.Equal(o.announced, o.part) {
+		return false
+	}
+	return !catalog.Covers(o.announced, o.part)
 }
 
 // announceDemand is called for each message of records. It adds the offered part of the demand to the message,
@@ -93,17 +96,23 @@ func checkReportedCatalog(hello *treev1.Hello) error {
 		return message.Errorf("the catalog of %s: %v", hello.GetGroup(), err)
 	}
 
-	if len(holding.GetSum()) > maxPositionSumBytes || len(hello.GetRefs()) > catalog.MaxRefHashes {
+	isTooLarge := len(holding.GetSum()) > maxPositionSumBytes || len(hello.GetRefs()) > catalog.MaxRefHashes
+	asksWrongly := partial != nil && !mayRequestPartial(hello)
+	if isTooLarge || asksWrongly {
 		return message.Errorf("malformed description of the catalog of %s", hello.GetGroup())
 	}
-	// A child may request a partial catalog only for its own group, and must then report what it already has.
-	if partial != nil {
-		if partial.Group != hello.GetGroup() || holding == nil {
-			return message.Errorf("malformed description of the catalog of %s", hello.GetGroup())
-		}
-	}
+	return checkResyncProgress(hello.GetProgress())
+}
 
-	progress := hello.GetProgress()
+// mayRequestPartial reports whether a child's request for a partial catalog is allowed. The request must be for
+// the child's own group, and the child must report which records it already has.
+func mayRequestPartial(hello *treev1.Hello) bool {
+	return hello.GetPartial().GetGroup() == hello.GetGroup() && hello.GetHolding() != nil
+}
+
+// checkResyncProgress returns an error if the progress that a child reports for its resync is malformed. A nil
+// progress is valid.
+func checkResyncProgress(progress *catalogv1.ResyncProgress) error {
 	position := progress.GetPosition()
 	hasValidText := message.ValidText(progress.GetId(), position.GetEpoch(), position.GetScope())
 	if !hasValidText || len(position.GetSum()) > maxPositionSumBytes {
@@ -126,10 +135,13 @@ func (n *Node) Received(snap *catalog.Snapshot) *catalogv1.Scope {
 // of [Node.Received]. Repositories that headquarters does not grant to this group don't count, because their
 // records never arrive.
 func (n *Node) ExpectsMore(received *catalogv1.Scope) bool {
-	if received == nil || proto.Equal(received, n.demand()) {
+	hasWholeDemand := received == nil || proto.Equal(received, n.demand())
+	if hasWholeDemand {
 		return false
 	}
+
 	// Cut leaves only the granted part of the demand.
 	granted := catalog.Union(n.Catalog().Cut(n.cfg.Group, n.demand()))
-	return !proto.Equal(received, granted) && !catalog.Covers(received, granted)
+	hasAllGranted := proto.Equal(received, granted) || catalog.Covers(received, granted)
+	return !hasAllGranted
 }

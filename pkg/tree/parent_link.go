@@ -63,11 +63,12 @@ type attachClient struct {
 	// detachedAt is when the group lost its parent. It is zero while the group is attached.
 	detachedAt time.Time
 
-	// state and reason describe the link in the group's health. They are empty while nothing is wrong.
+	// state and reason describe the link in the group's health, for any kind of fault. They are empty while
+	// nothing is wrong.
 	state  string
 	reason string
-	// whyDetached explains for an operator why the group has no parent. It is empty while the group is
-	// attached, and stays empty when a stream is ended on purpose.
+	// whyDetached is the result of [Node.Detached]: it explains only why the group has no parent. It is empty
+	// while the group is attached, and stays empty when a stream is ended on purpose.
 	whyDetached string
 
 	// foreignEpoch is the parent's epoch, if this group does not follow it, because the parent's catalog has
@@ -85,7 +86,8 @@ type attachClient struct {
 	cloneReport string
 	// cutOff is the group above that the parent reports as detached. It is nil if all are attached.
 	cutOff *treev1.CutOff
-	// unpublished has the unpublished pushes at headquarters. It is nil if the parent has not reported them.
+	// unpublished lists the pushes to the registries of headquarters that are not in the catalog. It is nil if
+	// the parent has not reported them.
 	unpublished *treev1.Unpublished
 
 	// lastNotified is the parent in the last call of Config.OnParent. It is nil before the first call, and
@@ -147,11 +149,12 @@ func (a *attachClient) currentCutOff() *treev1.CutOff {
 }
 
 // noteCutOff stores which group the parent reports as detached. cutOff is nil if there is none. It returns an
-// error unless that group is the parent itself or a group above it.
+// error if that group is neither the parent nor a group above it, or if the report has no valid time.
 func (a *attachClient) noteCutOff(parent string, cutOff *treev1.CutOff) error {
 	if cutOff != nil {
-		isAbove := grouppath.Within(parent, cutOff.GetGroup())
-		if !isAbove || cutOff.GetSince().CheckValid() != nil {
+		isParentOrAbove := grouppath.Within(parent, cutOff.GetGroup())
+		hasValidTime := cutOff.GetSince().CheckValid() == nil
+		if !isParentOrAbove || !hasValidTime {
 			return message.Errorf("group %.80q reports that %.80q is cut off, which is not above it", parent,
 				cutOff.GetGroup())
 		}
@@ -210,6 +213,8 @@ func (a *attachClient) update(change func()) {
 	a.leader.wake.Notify()
 }
 
+var errNotAttached = errors.New("not attached to a parent")
+
 // noteDetached records that the group has no parent now. err is the reason why the stream has ended or the
 // attempt has failed.
 func (a *attachClient) noteDetached(err error) {
@@ -254,8 +259,8 @@ func detachedReason(err error, from string) string {
 }
 
 // callOnParent calls Config.OnParent, if the parent has changed since the last call. peer is the site that
-// serves the stream, and fallback is set for a fallback parent. If the group is detached, parent is empty and
-// why has the reason.
+// serves the stream. fallback is set for a fallback parent: a group higher up, which is used while the real
+// parent is down. If the group is detached, parent is empty and why has the reason.
 func (a *attachClient) callOnParent(parent, peer string, fallback bool, why string) {
 	a.mu.Lock()
 	changed := a.lastNotified == nil || *a.lastNotified != parent
@@ -288,22 +293,22 @@ func (a *attachClient) noteHead(revision uint64) {
 func (a *attachClient) updateBehindState(welcome *treev1.Welcome, parent *catalogv1.Position) {
 	const behind = "the parent is behind this group: "
 	own := a.leader.node.Catalog().Position()
-	isBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
+	parentIsBehind := parent.GetEpoch() == own.GetEpoch() && parent.GetRevision() < own.GetRevision()
 
 	state, _ := a.status()
-	isHealthy := state == ""
+	linkIsHealthy := state == ""
 	// While the group is attached, only this function sets the state "behind", so it may also clear that
 	// state.
-	wasBehind := states.Site(state) == states.Behind
+	parentWasBehind := states.Site(state) == states.Behind
 
 	switch {
-	case isBehind && isHealthy:
+	case parentIsBehind && linkIsHealthy:
 		a.update(func() {
 			a.state = string(states.Behind)
 			a.reason = fmt.Sprintf("%s%s is at revision %d", behind, welcome.GetGroup(),
 				parent.GetRevision())
 		})
-	case wasBehind && !isBehind:
+	case parentWasBehind && !parentIsBehind:
 		a.update(func() {
 			a.state = ""
 			a.reason = ""
@@ -383,22 +388,24 @@ func (a *attachClient) setEpochProblem(problem, fix string) {
 func (n *Node) describeForeignEpoch(parent, epoch string) (problem, fix string) {
 	own := n.Catalog().Position()
 	if epoch == own.GetEpoch() {
-		// The epoch is the same, but its changes differ. The revisions, both in the catalog and in the stored
-		// state of each site, then no longer show what is newer. So the only safe fix is to start with empty
-		// data.
+		// The epoch has the same ID, but other changes. Revisions then no longer show what is newer, neither in
+		// the catalog nor in the stored state of a site. So the only safe fix is to start with empty data.
 		problem = fmt.Sprintf("%s has other changes in epoch %s than this group, which is at revision "+
 			"%d, as after a disk was restored from a copy", parent, epoch, own.GetRevision())
-		return problem, fmt.Sprintf("stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
+		fix = fmt.Sprintf("stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
 			"them: they receive the catalog again", n.cfg.Group)
+		return problem, fix
 	}
 
+	// The newest signed statement of headquarters may say that it has replaced the parent's epoch.
 	if _, newest := n.trust.keysAndNewest(); isSuccessorOf(newest, epoch) {
-		return parent + " has the catalog of a headquarters that was replaced", "let it connect to the new one, or stop it"
+		problem = parent + " has the catalog of a headquarters that was replaced"
+		fix = "let it connect to the new one, or stop it"
+		return problem, fix
 	}
 
 	problem = fmt.Sprintf("%s has epoch %s, this group has epoch %s up to revision %d, which it "+
 		"does not continue", parent, epoch, own.GetEpoch(), own.GetRevision())
-	return problem, fmt.Sprintf("an operator must accept it: fanoutctl --server %s epoch accept", n.cfg.FabricAdvertise)
+	fix = fmt.Sprintf("an operator must accept it: fanoutctl --server %s epoch accept", n.cfg.FabricAdvertise)
+	return problem, fix
 }
-
-var errNotAttached = errors.New("not attached to a parent")

@@ -12,9 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// prober probes the addresses of the parent or the fallback parent. A probe asks the agent at one address for
-// its group and its leader. The probes run in the background, so that a silent address does not delay the
-// others. Only one goroutine may use a prober.
+// prober probes the addresses of the parent, or of the fallback parent: a group higher up, which is used while
+// the parent is down. A probe asks the agent at one address for its group and its leader. The probes run in the
+// background, so that a silent address does not delay the others. Only one goroutine may use a prober.
 //
 // An address is either configured (it is in the configuration file) or learned (another agent has reported it).
 // Configured addresses are preferred.
@@ -42,6 +42,9 @@ type probeResult struct {
 	// leaderAddr is the fabric address of that agent's leader. It is empty if the agent has no leader.
 	leaderAddr string
 }
+
+// namesLeader reports whether an agent of the expected group has answered, and has a leader.
+func (r probeResult) namesLeader() bool { return r.leaderAddr != "" }
 
 // newProber returns a prober for the group with a role. The caller must call stop.
 func (a *attachClient) newProber(ctx context.Context, role known.Role) *prober {
@@ -77,7 +80,6 @@ func (p *prober) discardResults() {
 // startProbes starts a probe of each address that has no pending probe. It skips the address except, which may be
 // empty.
 func (p *prober) startProbes(addrs known.Addresses, except string) {
-	cfg := &p.client.leader.node.cfg
 	for _, addr := range slices.Concat(addrs.Configured, addrs.Learned) {
 		if p.pending[addr] || addr == except {
 			continue
@@ -85,22 +87,30 @@ func (p *prober) startProbes(addrs known.Addresses, except string) {
 
 		p.pending[addr] = true
 		p.probes.Go(func() {
-			answer := p.client.identify(p.ctx, addr, cfg.Timeouts.Silence)
-
-			// A learned address may belong to a machine of another group by now.
-			expected := slices.Contains(addrs.Configured, addr) || answer.GetGroup() == addrs.Group
-			result := probeResult{addr: addr}
-			if expected && grouppath.Below(cfg.Group, answer.GetGroup()) {
-				result.answered = true
-				result.leaderAddr = answer.GetRoot()
-			}
-
+			result := p.probe(addr, addrs)
 			select {
 			case p.results <- result:
 			case <-p.ctx.Done():
 			}
 		})
 	}
+}
+
+// probe asks the agent at addr, which is one of addrs, for its group and its leader.
+func (p *prober) probe(addr string, addrs known.Addresses) probeResult {
+	cfg := &p.client.leader.node.cfg
+	answer := p.client.identify(p.ctx, addr, cfg.Timeouts.Silence)
+
+	// Only a group above this one can be its parent. A missing answer has no group, so it fails this test too.
+	if !grouppath.Below(cfg.Group, answer.GetGroup()) {
+		return probeResult{addr: addr}
+	}
+	// A learned address may belong to a machine of another group by now.
+	isLearned := !slices.Contains(addrs.Configured, addr)
+	if isLearned && answer.GetGroup() != addrs.Group {
+		return probeResult{addr: addr}
+	}
+	return probeResult{addr: addr, answered: true, leaderAddr: answer.GetRoot()}
 }
 
 // attach makes one attempt to attach to the probed group, and returns when the stream has ended or the attempt
@@ -122,14 +132,30 @@ func (p *prober) attach(first int) attachAttempt {
 	return p.client.attachToAny(p.ctx, p.probeForCandidates(addrs), 0 /* first */, fallback)
 }
 
-// probeForCandidates probes all addresses, and returns the addresses to try in one attempt:
-//   - If some address has answered: the configured addresses whose probe has ended, and then the learned
-//     addresses that have answered.
-//   - Otherwise: all configured addresses, or the first learned address if none is configured.
+// probeForCandidates probes all addresses, and returns the addresses to try in one attempt. addrs must have a
+// learned address.
 func (p *prober) probeForCandidates(addrs known.Addresses) []string {
 	p.startProbes(addrs, "" /* except */)
 	answered := p.collectAnswers(addrs.Configured)
 
+	if len(answered) > 0 {
+		// There may still be no candidate, if the answer is from an earlier probe of an address that is no
+		// longer listed.
+		if candidates := p.responsiveAddresses(addrs, answered); len(candidates) > 0 {
+			return candidates
+		}
+	}
+
+	// The probes have found nothing. Try an address anyway, so that the attempt's error explains what is wrong.
+	if len(addrs.Configured) > 0 {
+		return addrs.Configured
+	}
+	return addrs.Learned[:1]
+}
+
+// responsiveAddresses returns the configured addresses whose probe has ended, even with a failure, followed by
+// the learned addresses that have answered.
+func (p *prober) responsiveAddresses(addrs known.Addresses, answered map[string]bool) []string {
 	var out []string
 	for _, addr := range addrs.Configured {
 		if !p.pending[addr] {
@@ -141,16 +167,7 @@ func (p *prober) probeForCandidates(addrs known.Addresses) []string {
 			out = append(out, addr)
 		}
 	}
-
-	// out may be empty despite an answer, if that came from an earlier probe of an address that is no longer listed.
-	if len(answered) > 0 && len(out) > 0 {
-		return out
-	}
-	if len(addrs.Configured) > 0 {
-		return addrs.Configured
-	}
-	// An attempt needs at least one address, so that its error can explain what is wrong.
-	return addrs.Learned[:1]
+	return out
 }
 
 // collectAnswers waits up to Timeouts.Stream for the results of the probes, and returns the addresses that
@@ -158,7 +175,7 @@ func (p *prober) probeForCandidates(addrs known.Addresses) []string {
 // later counts for the next attempt.
 func (p *prober) collectAnswers(configured []string) map[string]bool {
 	answered := map[string]bool{}
-	hasLeader := false
+	learnedNamesLeader := false
 	timeout := time.After(p.client.leader.node.cfg.Timeouts.Stream)
 
 	for len(p.pending) > 0 {
@@ -173,21 +190,25 @@ func (p *prober) collectAnswers(configured []string) map[string]bool {
 				answered[r.addr] = true
 			}
 
-			// Stop waiting if a configured address names a leader, which is the best route. Also stop if a
-			// learned address has named a leader, and no configured address is still pending.
-			if r.leaderAddr != "" {
-				hasLeader = true
+			if r.namesLeader() {
+				// A configured address that names a leader is the best route.
 				if slices.Contains(configured, r.addr) {
 					return answered
 				}
+				learnedNamesLeader = true
 			}
-			isPending := func(addr string) bool { return p.pending[addr] }
-			if hasLeader && !slices.ContainsFunc(configured, isPending) {
+			// A learned address is good enough once no configured address can still answer.
+			if learnedNamesLeader && !p.isAnyPending(configured) {
 				return answered
 			}
 		}
 	}
 	return answered
+}
+
+// isAnyPending reports whether the probe of one of addrs has no result yet.
+func (p *prober) isAnyPending(addrs []string) bool {
+	return slices.ContainsFunc(addrs, func(addr string) bool { return p.pending[addr] })
 }
 
 // watchForParent runs beside a stream to a fallback parent. It probes the real parent at intervals, and ends
@@ -206,7 +227,7 @@ func (a *attachClient) watchForParent(stream *liveStream) {
 			p.startProbes(a.leader.node.known.Addresses(known.Parent), "" /* except */)
 		case r := <-p.results:
 			delete(p.pending, r.addr)
-			if r.leaderAddr != "" {
+			if r.namesLeader() {
 				stream.cancel(fmt.Errorf("%w: a parent is back", errAttachAgain))
 			}
 		}
@@ -235,7 +256,7 @@ func (a *attachClient) watchForNextLeader(stream *liveStream, routes *parentRout
 			}
 		case r := <-p.results:
 			delete(p.pending, r.addr)
-			if r.leaderAddr != "" && r.leaderAddr != routes.advertisedAddr(leader) {
+			if r.namesLeader() && r.leaderAddr != routes.advertisedAddr(leader) {
 				stream.cancel(fmt.Errorf("%s is silent, and the root is at %s now", leader,
 					message.Shorten(r.leaderAddr)))
 			}

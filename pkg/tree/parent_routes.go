@@ -28,7 +28,8 @@ type parentRoutes struct {
 	client *attachClient
 	// group is the path of the parent group.
 	group string
-	// role says whether that group is the real parent or a fallback parent.
+	// role says whether that group is the real parent, or a fallback parent that is used while the real one is
+	// down.
 	role known.Role
 	// gateway is the member at the other end of the stream's connection, with the address that was dialled.
 	gateway Peer
@@ -76,24 +77,19 @@ func (p *parentRoutes) run(ctx context.Context) {
 
 	// found has the routes from the last search, by site.
 	var found map[string]string
-	needsSearch := func(m *treev1.ParentMember) bool { return !p.hasObviousRoute(m) }
-	wasNotFound := func(m *treev1.ParentMember) bool {
-		return m.GetSite() != p.gateway.Site && found[m.GetSite()] == ""
-	}
-
 	for {
 		// A search may take long, so first publish the routes that are known without it.
 		members := p.members.Load().GetMembers()
 		p.publishSources(members, found)
 
-		var retry <-chan time.Time
-		if slices.ContainsFunc(members, needsSearch) {
+		var retry <-chan time.Time // stays nil, and never fires, unless the search must be repeated
+		if p.needsSearch(members) {
 			found = p.search(ctx, members)
 			if ctx.Err() != nil {
 				return
 			}
 			p.publishSources(members, found)
-			if slices.ContainsFunc(members, wasNotFound) {
+			if !p.hasFoundAll(members, found) {
 				retry = time.After(pauses.nextPause())
 			}
 		}
@@ -106,6 +102,27 @@ func (p *parentRoutes) run(ctx context.Context) {
 		case <-retry:
 		}
 	}
+}
+
+// needsSearch reports whether some member has no obvious route.
+func (p *parentRoutes) needsSearch(members []*treev1.ParentMember) bool {
+	for _, m := range members {
+		if !p.hasObviousRoute(m) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasFoundAll reports whether a search has found every member. The gateway need not be found, because the
+// stream already has a route to it.
+func (p *parentRoutes) hasFoundAll(members []*treev1.ParentMember, found map[string]string) bool {
+	for _, m := range members {
+		if m.GetSite() != p.gateway.Site && found[m.GetSite()] == "" {
+			return false
+		}
+	}
+	return true
 }
 
 // isDirect reports whether this group reaches the gateway at the address that the gateway advertises. The
@@ -155,24 +172,15 @@ func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMembe
 func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[string]string) {
 	var sources []*treev1.ParentMember
 	for _, m := range members {
-		m = proto.CloneOf(m)
-		switch {
-		case m.Site == p.gateway.Site:
-			m.FabricAddress = p.gateway.Addr
-		case p.hasObviousRoute(m):
-			// The advertised address is the route.
-		case found[m.Site] != "":
-			m.FabricAddress = found[m.Site]
-		case !p.isDirect():
-			// The member was not found, and its advertised address is unlikely to work.
-			continue
+		if addr, ok := p.routeTo(m, found); ok {
+			source := proto.CloneOf(m)
+			source.FabricAddress = addr
+			sources = append(sources, source)
 		}
-		// A member that matches no case keeps its advertised address, which probably works.
-		sources = append(sources, m)
 	}
 
-	// If no member has a route, use the gateway as the source. Even a witness, which has no registry, passes
-	// content on. So the gateway is marked as Well, which normally means that a member's registry works.
+	// If no listed member has a route, use the gateway as the source. It passes content on even if it has no
+	// registry itself. So it is marked as Well, which normally means that a member's registry works.
 	if len(sources) == 0 && len(members) > 0 {
 		sources = append(sources, &treev1.ParentMember{
 			Site:          p.gateway.Site,
@@ -181,6 +189,22 @@ func (p *parentRoutes) publishSources(members []*treev1.ParentMember, found map[
 		})
 	}
 	p.client.update(func() { p.client.members = sources })
+}
+
+// routeTo returns the best known route to a member. It returns false if no address is likely to work.
+func (p *parentRoutes) routeTo(m *treev1.ParentMember, found map[string]string) (addr string, ok bool) {
+	switch {
+	case m.Site == p.gateway.Site:
+		return p.gateway.Addr, true
+	case p.hasObviousRoute(m):
+		return m.FabricAddress, true
+	case found[m.Site] != "":
+		return found[m.Site], true
+	case p.isDirect():
+		// The member was not found, but its advertised address probably works.
+		return m.FabricAddress, true
+	}
+	return "", false
 }
 
 // identify returns the identity of the agent at a fabric address, or nil if no agent answers in time. If the

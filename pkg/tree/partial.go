@@ -39,9 +39,9 @@ func (n *Node) isFrozenWithFullCatalog(snap *catalog.Snapshot) bool {
 	return len(snap.Freezes(n.cfg.Env.Now())) > 0 && snap.Partial() == nil
 }
 
-// awaitLevel lets a new group raise its feature level before it attaches for the first time. At a lower level,
-// the group would accept records, but could not store what limits them: budgets, Group documents, frozen tags
-// and partial catalogs.
+// awaitLevel lets a new group raise its feature level before it attaches for the first time. The level says
+// which features all members support. At a low level, the group could not ask for a partial catalog. It would
+// also accept records without what limits them: budgets, Group documents and frozen tags.
 //
 // It waits at most Timeouts.Call, because the level stays low while a member has an older agent or has never
 // answered.
@@ -72,29 +72,37 @@ func (a *attachClient) awaitLevel() {
 // them, the parent can leave out the records that the group neither needs nor has. It returns nil if a report
 // is not worth its size. demand is the set of repositories that the group subscribes to now.
 func (n *Node) refsToReport(snap *catalog.Snapshot, demand *catalogv1.Scope) catalog.RefHashes {
-	switch {
-	case n.cfg.Unlisted != nil && !catalog.Covers(snap.Holding().GetDemand(), demand):
-		// The demand has new repositories: Holding has those whose records the group has received. If the group
-		// subscribed to such a repository earlier, its registry may still have tags there. Config.Unlisted
-		// returns these tags. The group needs their records, to remove the tags that it no longer keeps.
-		withoutRecord, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
+	// If the group subscribes to a repository again, its registry may still have old tags there. The group
+	// needs their records, to remove the tags that it no longer keeps.
+	if n.cfg.Unlisted != nil && hasNewRepositories(snap, demand) {
+		// Config.Unlisted returns the refs that this site has delivered, and for which the catalog has no record.
+		unlisted, err := n.cfg.Unlisted(snap, maxUnlistedRefs)
 		if err != nil {
 			// Continue without them, because old tags must not keep new ones from arriving.
 			n.log.Warn("old tags may stay in the repositories that the group subscribes to again", "error", err)
 		}
-		return snap.RefHashes(withoutRecord...)
-	case mayBeFarBehind(snap, n.cfg.Env.Now()):
+		return snap.RefHashes(unlisted...)
+	}
+
+	if mayBeFarBehind(snap, n.cfg.Env.Now()) {
 		return snap.RefHashes()
 	}
 	return nil
 }
 
+// hasNewRepositories reports whether demand has repositories whose records the group has not received.
+func hasNewRepositories(snap *catalog.Snapshot, demand *catalogv1.Scope) bool {
+	received := snap.Holding().GetDemand()
+	return !catalog.Covers(received, demand)
+}
+
 // mayBeFarBehind reports whether the parent may have many changes that the group lacks, or may no longer have
 // all of them. It is then worth reporting to the parent which refs the group has.
 func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
-	// The group is in the middle of a resync (a transfer of the whole catalog), or can't name any repositories
-	// that it has received completely.
-	if snap.Resyncing() != "" || snap.Holding().GetDemand() == nil {
+	// A resync is a transfer of the whole catalog.
+	isResyncing := snap.Resyncing() != ""
+	knowsReceivedRepositories := snap.Holding().GetDemand() != nil
+	if isResyncing || !knowsReceivedRepositories {
 		return true
 	}
 

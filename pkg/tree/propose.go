@@ -90,9 +90,16 @@ func (n *Node) proposeOnce(ctx context.Context, actor string,
 
 	site, _ := n.leaderSite()
 	addr := n.leaderAddr()
-	if site == "" || site == n.cfg.Site || addr == "" {
+	knowsOtherLeader := site != "" && site != n.cfg.Site && addr != ""
+	if !knowsOtherLeader {
 		return nil, ErrNotRoot
 	}
+	return n.forwardProposal(ctx, site, addr, actor, changes)
+}
+
+// forwardProposal sends changes to the leader, which is site and has the fabric address addr.
+func (n *Node) forwardProposal(ctx context.Context, site, addr, actor string,
+	changes []*catalogv1.Change) ([]catalog.Result, error) {
 	conn, err := n.cfg.Dial(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("%w: dialling %s: %w", ErrNotRoot, addr, err)
@@ -224,33 +231,9 @@ type proposalOutcome struct {
 // if nothing was done.
 func (l *leadership) propose(ctx context.Context, actor string,
 	changes []*catalogv1.Change) ([]catalog.Result, error) {
-	if !utf8.ValidString(actor) {
-		return nil, message.Errorf("actor %q is not UTF-8", actor)
-	}
-
-	p := &proposal{
-		actor:   actor,
-		changes: make([]*catalogv1.Change, len(changes)),
-		done:    make(chan proposalOutcome, 1),
-	}
-	for i, c := range changes {
-		// Reject a change that can't be encoded, or that a member with an older agent can't decode. In the log,
-		// it would make the whole entry invalid, including the changes of other proposals.
-		if c.GetKind() == nil {
-			return nil, message.Errorf("change %d has no kind", i+1)
-		}
-		if err := l.checkChangeLevel(c); err != nil {
-			return nil, err
-		}
-		// Skip the trial encoding for an import, because its records were just decoded from the parent's
-		// message.
-		if c.GetImport() == nil {
-			if _, err := proto.Marshal(c); err != nil {
-				return nil, message.Errorf("change %d: %v", i+1, err)
-			}
-		}
-		p.changes[i] = cloneIfHasRevision(c)
-		p.size += proto.Size(c)
+	p, err := l.newProposal(actor, changes)
+	if err != nil {
+		return nil, err
 	}
 
 	// The channel is unbuffered, so after a send, runProposer has the proposal and will answer it.
@@ -276,6 +259,39 @@ func (l *leadership) propose(ctx context.Context, actor string,
 		}
 		return nil, fmt.Errorf("%w: %w", ErrUnknownOutcome, context.Cause(ctx))
 	}
+}
+
+// newProposal returns a proposal of changes. It rejects a change that can't be encoded, or that a member with an
+// older agent can't decode. In the log, such a change would make the whole entry invalid, including the changes
+// of other proposals.
+func (l *leadership) newProposal(actor string, changes []*catalogv1.Change) (*proposal, error) {
+	if !utf8.ValidString(actor) {
+		return nil, message.Errorf("actor %q is not UTF-8", actor)
+	}
+
+	p := &proposal{
+		actor:   actor,
+		changes: make([]*catalogv1.Change, len(changes)),
+		done:    make(chan proposalOutcome, 1),
+	}
+	for i, c := range changes {
+		if c.GetKind() == nil {
+			return nil, message.Errorf("change %d has no kind", i+1)
+		}
+		if err := l.checkChangeLevel(c); err != nil {
+			return nil, err
+		}
+		// Skip the trial encoding for an import, because its records were just decoded from the parent's
+		// message.
+		if c.GetImport() == nil {
+			if _, err := proto.Marshal(c); err != nil {
+				return nil, message.Errorf("change %d: %v", i+1, err)
+			}
+		}
+		p.changes[i] = cloneIfHasRevision(c)
+		p.size += proto.Size(c)
+	}
+	return p, nil
 }
 
 // cloneIfHasRevision returns a copy of a change whose revision assignRevisions will set, so that the caller's
@@ -356,23 +372,23 @@ func (l *leadership) commitEntry(proposals []*proposal) {
 
 	partlyCommitted, err := l.applyAll(proposals[0].actor, slots)
 	if err != nil {
-		err = commitError(err, partlyCommitted)
+		failure := proposalOutcome{err: commitError(err, partlyCommitted)}
 		l.node.metrics.countProposal("failed")
-	} else {
-		l.node.metrics.countProposal("committed")
+		for _, p := range proposals {
+			p.done <- failure
+		}
+		return
 	}
+	l.node.metrics.countProposal("committed")
 
 	// The slots are in the order of the proposals, so each proposal takes its results from the front.
 	for _, p := range proposals {
-		out := proposalOutcome{err: err}
-		for range p.changes {
-			out.results = append(out.results, slots[0].result)
-			slots = slots[1:]
+		var results []catalog.Result
+		for _, s := range slots[:len(p.changes)] {
+			results = append(results, s.result)
 		}
-		if err != nil {
-			out.results = nil
-		}
-		p.done <- out
+		slots = slots[len(p.changes):]
+		p.done <- proposalOutcome{results: results}
 	}
 }
 
@@ -392,36 +408,39 @@ func commitError(err error, partlyCommitted bool) error {
 // entry has used other revisions than predicted, for example because it was refused. Such a change goes into
 // the next entry. There are at most as many entries as changes.
 func (l *leadership) applyAll(actor string, slots []*changeSlot) (partlyCommitted bool, err error) {
-	for roundsLeft := len(slots); len(slots) > 0; roundsLeft-- {
-		l.assignRevisions(slots)
-		cmd := &catalogv1.Command{
-			Time:        timestamppb.New(l.node.cfg.Env.Now()),
-			TimeDoubted: l.node.cfg.Env.ClockDoubt() != nil,
-			Actor:       actor,
-			Level:       l.node.Catalog().Level(),
-		}
-		for _, s := range slots {
-			cmd.Changes = append(cmd.Changes, s.change)
-		}
-
-		results, err := l.apply(cmd)
+	pending := slots
+	for entries := 0; entries < len(slots) && len(pending) > 0; entries++ {
+		l.assignRevisions(pending)
+		results, err := l.apply(l.commandFor(actor, pending))
 		if err != nil {
 			return partlyCommitted, err
 		}
 		partlyCommitted = true
 
 		var stale []*changeSlot
-		isLastRound := roundsLeft <= 1
-		for i, s := range slots {
+		for i, s := range pending {
 			s.result = results[i]
-			isStale := hasRevision(s.change) && errors.Is(s.result.Err, catalog.ErrStale)
-			if isStale && !isLastRound {
+			if hasRevision(s.change) && errors.Is(s.result.Err, catalog.ErrStale) {
 				stale = append(stale, s)
 			}
 		}
-		slots = stale
+		pending = stale
 	}
 	return partlyCommitted, nil
+}
+
+// commandFor returns the command for one entry of the log, with the changes of slots.
+func (l *leadership) commandFor(actor string, slots []*changeSlot) *catalogv1.Command {
+	cmd := &catalogv1.Command{
+		Time:        timestamppb.New(l.node.cfg.Env.Now()),
+		TimeDoubted: l.node.cfg.Env.ClockDoubt() != nil,
+		Actor:       actor,
+		Level:       l.node.Catalog().Level(),
+	}
+	for _, s := range slots {
+		cmd.Changes = append(cmd.Changes, s.change)
+	}
+	return cmd
 }
 
 // apply commits a command as one entry of the log, and returns one result for each of its changes.
@@ -466,9 +485,8 @@ func (l *leadership) assignRevisions(slots []*changeSlot) {
 
 	for _, s := range slots {
 		var (
-			ref         catalog.Ref
-			expect      uint64 // the revision that the change expects the ref's record to have
-			hasNoEffect bool
+			ref    catalog.Ref
+			expect uint64 // the revision that the change expects the ref's record to have
 		)
 		switch {
 		case s.change.GetPublish() != nil:
@@ -477,30 +495,37 @@ func (l *leadership) assignRevisions(slots []*changeSlot) {
 			publish.Group = l.node.cfg.Group
 			ref = catalog.Ref{Repository: publish.Repository, Tag: publish.Tag}
 			expect = publish.Expect
-			hasNoEffect = assigned[ref] == 0 && publishHasNoEffect(snap, ref, publish)
 		case s.change.GetUnpublish() != nil:
 			unpublish := s.change.GetUnpublish()
 			unpublish.Revision = next
 			ref = catalog.Ref{Repository: unpublish.Repository, Tag: unpublish.Tag}
 			expect = unpublish.Expect
-			hasNoEffect = assigned[ref] == 0 && unpublishHasNoEffect(snap, ref)
 		default:
 			continue
 		}
 
-		current, ok := assigned[ref]
-		if !ok {
+		var willBeAccepted bool
+		if revision, ok := assigned[ref]; ok {
+			// An earlier change will replace the record in snap, so only the revision can be checked.
+			willBeAccepted = revision == expect
+		} else {
 			rec, _ := snap.Get(ref)
-			current = rec.GetRevision()
+			willBeAccepted = rec.GetRevision() == expect && !hasNoEffect(snap, ref, s.change)
 		}
-
-		// Predict that the change is accepted if it has an effect, and expects the revision that the ref will
-		// have by then. Only such a change uses up a revision.
-		if current == expect && !hasNoEffect {
+		if willBeAccepted {
 			assigned[ref] = next
 			next++
 		}
 	}
+}
+
+// hasNoEffect predicts whether the catalog will refuse a publish or an unpublish of ref, even if it expects the
+// right revision.
+func hasNoEffect(snap *catalog.Snapshot, ref catalog.Ref, c *catalogv1.Change) bool {
+	if publish := c.GetPublish(); publish != nil {
+		return publishHasNoEffect(snap, ref, publish)
+	}
+	return unpublishHasNoEffect(snap, ref)
 }
 
 // publishHasNoEffect predicts whether the catalog will refuse to publish a ref, because nothing would change or

@@ -20,9 +20,9 @@ const (
 	// have a megabyte. Members that are further behind are served from disk.
 	logCacheEntries = 4
 
-	// maxRequestsInFlight is the number of AppendEntries requests in flight to each member. With two or more,
-	// raft pipelines them. A goroutine of a former leader may then block forever on a response that nothing
-	// receives, so that raft can't be stopped. With one, waiting entries are sent together in the next request.
+	// maxRequestsInFlight is the number of AppendEntries requests in flight to each member. It is 1 to turn off
+	// raft's pipelining, in which a goroutine of a former leader may block forever, so that raft can't be
+	// stopped. That costs little, because waiting entries are sent together in the next request.
 	maxRequestsInFlight = 1
 	// raftPoolSize is the number of idle connections that raft keeps to each member.
 	raftPoolSize = 3
@@ -57,7 +57,8 @@ func (n *Node) openStores() (*raftStores, error) {
 		return nil, fmt.Errorf("making %s: %w", dir, err)
 	}
 
-	// Store the server ID first. Otherwise a crash could leave a new log beside the ID of an old one.
+	// storeServers writes this member's server ID to a file. Do that before the log is created. Otherwise a
+	// crash could leave a new log beside the ID of an old one.
 	if err := n.storeServers(); err != nil {
 		return nil, err
 	}
@@ -107,7 +108,8 @@ func (n *Node) resetHalfBootstrap(stores *raftStores) error {
 	if err != nil {
 		return fmt.Errorf("listing raft snapshots: %w", err)
 	}
-	if last > 0 || len(snaps) > 0 {
+	isBootstrapped := last > 0 || len(snaps) > 0
+	if isBootstrapped {
 		return nil
 	}
 
@@ -129,9 +131,9 @@ func (n *Node) canYieldLeadership() bool {
 	return r != nil && r.State() == raft.Leader && n.countVoters() > 1
 }
 
-// isStalled reports whether this member's disk does not answer, and the group has at least three voters, so that
-// the others are a majority. Raft waits for the disk but keeps sending heartbeats, so the others would not
-// replace such a leader. Therefore a stalled member acts as if it were cut off: it neither leads nor follows.
+// isStalled reports whether this member must act as if it were cut off, because its disk does not answer. Raft
+// waits for the disk but keeps sending heartbeats, so the others would not replace such a leader. Stepping
+// aside helps only with at least three voters, where the others are still a majority.
 func (n *Node) isStalled() bool {
 	return n.DiskTrouble() == raftio.ErrStalled && n.countVoters() > 2
 }
@@ -164,25 +166,8 @@ func (n *Node) DiskTrouble() error {
 // startRaft starts raft on the stores. layer provides the connections to the other members.
 func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft, error) {
 	logger := raftio.NewLogger(n.log)
-	conf := raft.DefaultConfig()
-	conf.LocalID = n.id
-	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
-	// The leader sends a standby fewer heartbeats, so a standby must tolerate a longer silence. Every member
-	// needs standbyInterval, because it may become the leader that sends those heartbeats.
-	standbyInterval, standbySilence := n.cfg.Timeouts.followerTiming(true /* isStandby */)
-	if n.cfg.Standby {
-		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, standbySilence)
-	}
-	conf.ElectionTimeout = max(n.cfg.Timeouts.Election, conf.HeartbeatTimeout)
-	conf.LeaderLeaseTimeout = n.cfg.Timeouts.Lease
-	conf.CommitTimeout = min(conf.CommitTimeout, n.cfg.Timeouts.Heartbeat/2)
-
+	conf := n.raftConfig()
 	conf.Logger = logger
-	conf.ShutdownOnRemove = false // a member that was removed by mistake can join again
-	conf.SnapshotThreshold = snapshotEntries
-	conf.SnapshotInterval = snapshotInterval
-	conf.TrailingLogs = trailingLogs
-	conf.NoLegacyTelemetry = true
 
 	cache, err := raft.NewLogCache(logCacheEntries, stores.disk)
 	if err != nil {
@@ -198,6 +183,8 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 		MaxRPCsInFlight:         maxRequestsInFlight,
 	})
 	transport := raftio.NewTransport(network, n.isStalled)
+	// As the leader, send fewer heartbeats to a standby: a member at another place that never votes.
+	standbyInterval, _ := n.cfg.Timeouts.followerTiming(true /* isStandby */)
 	transport.ThrottleIdle(standbyInterval, n.isStandby)
 	n.campaign = transport.Campaign
 
@@ -208,6 +195,29 @@ func (n *Node) startRaft(stores *raftStores, layer raft.StreamLayer) (*raft.Raft
 		return nil, errors.Join(fmt.Errorf("starting raft: %w", err), transport.Close())
 	}
 	return r, nil
+}
+
+// raftConfig returns raft's configuration for this member, without a logger.
+func (n *Node) raftConfig() *raft.Config {
+	conf := raft.DefaultConfig()
+	conf.LocalID = n.id
+
+	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
+	if n.cfg.Standby {
+		// A standby gets fewer heartbeats, so it must tolerate a longer silence.
+		_, standbySilence := n.cfg.Timeouts.followerTiming(true /* isStandby */)
+		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, standbySilence)
+	}
+	conf.ElectionTimeout = max(n.cfg.Timeouts.Election, conf.HeartbeatTimeout)
+	conf.LeaderLeaseTimeout = n.cfg.Timeouts.Lease
+	conf.CommitTimeout = min(conf.CommitTimeout, n.cfg.Timeouts.Heartbeat/2)
+
+	conf.ShutdownOnRemove = false // a member that was removed by mistake can join again
+	conf.SnapshotThreshold = snapshotEntries
+	conf.SnapshotInterval = snapshotInterval
+	conf.TrailingLogs = trailingLogs
+	conf.NoLegacyTelemetry = true
+	return conf
 }
 
 // takeSnapshots takes a snapshot whenever enough bytes of the log were applied, until ctx ends. Raft itself

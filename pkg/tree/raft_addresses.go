@@ -54,13 +54,14 @@ func (b *addressBook) address(id raft.ServerID, stored string) string {
 func (b *addressBook) setFound(id raft.ServerID, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if addr == "" {
+		delete(b.found, id)
+		return
+	}
 	if b.found == nil {
 		b.found = map[raft.ServerID]string{}
 	}
 	b.found[id] = addr
-	if addr == "" {
-		delete(b.found, id)
-	}
 }
 
 // noteReported records the raft addresses that a member has reported. addrs is keyed by site.
@@ -130,44 +131,49 @@ func (n *Node) locateMembers(ctx context.Context, r *raft.Raft) {
 	}
 }
 
-// locate returns the address at which the site of a server answers. It returns "" if the site answers nowhere.
-// It also returns "", without a probe, if the address in raft's configuration is the only candidate.
-//
-// The address in raft's configuration is tried first, so that a copy of a server does not replace an original
-// that still runs.
+// locate returns the address at which the site of a server answers. It returns "" if the site answers nowhere,
+// or if there is no reason to search for it.
 func (n *Node) locate(ctx context.Context, server raft.Server) string {
 	site, _ := splitID(server.ID)
-	likely := []string{
-		string(server.Address),
-		n.addressOf(server),
-		n.cfg.Members[site],
-		n.Catalog().Member(site).GetRaftAddress(),
-	}
-	var candidates []string
-	for _, addr := range append(likely, n.raftAddresses.reportedFor(site)...) {
-		if addr != "" && !slices.Contains(candidates, addr) {
-			candidates = append(candidates, addr)
-		}
-	}
+	candidates := n.candidateAddresses(server, site)
+	// If all sources agree on one address, the server has not moved.
 	if len(candidates) < 2 {
 		return ""
 	}
 
 	for _, addr := range candidates {
-		identity := n.probe(ctx, addr, site)
-		if identity == nil {
-			continue
+		if identity := n.probe(ctx, addr, site); identity != nil {
+			return n.preferAdvertised(ctx, site, addr, identity)
 		}
-		return n.preferAdvertised(ctx, site, addr, identity)
 	}
 	return ""
+}
+
+// candidateAddresses returns all distinct addresses that this member knows for a server of site. The address in
+// raft's configuration comes first, so that a copy of a server does not replace an original that still runs.
+func (n *Node) candidateAddresses(server raft.Server, site string) []string {
+	all := []string{
+		string(server.Address),
+		n.addressOf(server),
+		n.cfg.Members[site],
+		n.Catalog().Member(site).GetRaftAddress(),
+	}
+	all = append(all, n.raftAddresses.reportedFor(site)...)
+
+	var candidates []string
+	for _, addr := range all {
+		if addr != "" && !slices.Contains(candidates, addr) {
+			candidates = append(candidates, addr)
+		}
+	}
+	return candidates
 }
 
 // preferAdvertised returns the address that a site advertises, if the same process answers there as at addr.
 // Otherwise it returns addr. identity is the answer from addr. An agent that listens on several addresses may
 // still answer at one that it no longer advertises.
 func (n *Node) preferAdvertised(ctx context.Context, site, addr string, identity *treev1.IdentifyResponse) string {
-	// Founding is raft.members of the agent's own configuration.
+	// Founding has the addresses of all members, as the answering agent's own configuration lists them.
 	advertised := identity.GetFounding()[site]
 	if advertised == addr || advertised == "" || isWildcard(advertised) {
 		return addr
@@ -216,17 +222,11 @@ func (l *leadership) storeAddresses() error {
 	if err != nil {
 		return err
 	}
+	// The copy is updated after each change, so that distinctAddress sees the addresses that are now taken.
 	servers = slices.Clone(servers)
 
 	for i, server := range servers {
-		addr := raft.ServerAddress(l.node.addressOf(server))
-		// Raft refuses two servers with the same address, which happens when two servers swap theirs. So put
-		// zeros before the port until the string is unique: host:07000 is the same address as host:7000.
-		isTaken := func(other raft.Server) bool { return other.ID != server.ID && other.Address == addr }
-		for slices.ContainsFunc(servers, isTaken) {
-			host, port, _ := net.SplitHostPort(string(addr))
-			addr = raft.ServerAddress(net.JoinHostPort(host, "0"+port))
-		}
+		addr := distinctAddress(l.node.addressOf(server), server.ID, servers)
 		if addr == server.Address {
 			continue
 		}
@@ -241,4 +241,22 @@ func (l *leadership) storeAddresses() error {
 		l.node.log.Info("a member has a new address", "member", site, "address", string(addr))
 	}
 	return nil
+}
+
+// distinctAddress spells the address of the server id so that no other server has the same string. Raft refuses
+// two servers with one address, which happens when two servers swap theirs. So it puts zeros before the port:
+// host:07000 is the same address as host:7000.
+func distinctAddress(addr string, id raft.ServerID, servers []raft.Server) raft.ServerAddress {
+	taken := map[string]bool{}
+	for _, s := range servers {
+		if s.ID != id {
+			taken[string(s.Address)] = true
+		}
+	}
+
+	for taken[addr] {
+		host, port, _ := net.SplitHostPort(addr)
+		addr = net.JoinHostPort(host, "0"+port)
+	}
+	return raft.ServerAddress(addr)
 }

@@ -41,14 +41,14 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	}
 
 	_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
-	// A server without a vote may be a standby, which is far away behind a slow link. The catalog may show that
-	// only later, so IsSlow asks each time.
+	// A server without a vote may be a standby, a member at another place behind a slow link. The catalog may
+	// mark it as a standby only after this call, so SlowConn gets a function instead of a value.
 	if nonvoter {
 		conn = &raftio.SlowConn{Conn: conn, IsSlow: func() bool { return l.node.isStandby(id) }}
 	}
 
 	tracked := l.track(conn)
-	if tracked == nil {
+	if tracked == nil { // the listener has stopped, and track has closed conn
 		return nil, net.ErrClosed
 	}
 	return tracked, nil
@@ -70,11 +70,10 @@ func (n *Node) newRaftHello() *treev1.RaftHello {
 // certificate must belong to that site. The deadline of ctx stays on the returned connection.
 func (n *Node) dialRaft(ctx context.Context, addr, site string,
 	hello *treev1.RaftHello) (_ net.Conn, err error) {
-	conn, err := n.cfg.Env.Dial(ctx, "tcp", addr)
+	raw, err := n.cfg.Env.Dial(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	raw := conn
 	defer func() {
 		if err != nil {
 			_ = raw.Close()
@@ -82,31 +81,42 @@ func (n *Node) dialRaft(ctx context.Context, addr, site string,
 	}()
 
 	if deadline, ok := ctx.Deadline(); ok {
-		if err := conn.SetDeadline(deadline); err != nil {
+		if err := raw.SetDeadline(deadline); err != nil {
 			return nil, err
 		}
 	}
 
-	if n.cfg.RaftClientTLS != nil {
-		conf := n.cfg.RaftClientTLS.Clone()
-		if conf.ServerName == "" {
-			conf.ServerName, _, _ = net.SplitHostPort(addr)
-		}
-		tlsConn := tls.Client(conn, conf)
-		if err := tlsConn.HandshakeContext(ctx); err != nil {
-			return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
-		}
+	conn, err := n.secureDialed(ctx, raw, addr, site)
+	if err != nil {
+		return nil, err
+	}
+	return conn, writeFrame(conn, hello, helloByte)
+}
 
-		p := &peer.Peer{Addr: conn.RemoteAddr(), AuthInfo: credentials.TLSInfo{State: tlsConn.ConnectionState()}}
-		if site != "" {
-			if err := n.cfg.AuthorizePeer(peer.NewContext(ctx, p), n.cfg.Group, site); err != nil {
-				return nil, refused("%s: %v", addr, err)
-			}
-		}
-		conn = n.watchConn(tlsConn)
+// secureDialed performs the client's TLS handshake on raw, and returns the connection to use. Unless site is
+// empty, the peer's certificate must belong to that site. If raft does not use TLS, it returns raw.
+func (n *Node) secureDialed(ctx context.Context, raw net.Conn, addr, site string) (net.Conn, error) {
+	if n.cfg.RaftClientTLS == nil {
+		return raw, nil
 	}
 
-	return conn, writeFrame(conn, hello, helloByte)
+	conf := n.cfg.RaftClientTLS.Clone()
+	if conf.ServerName == "" {
+		conf.ServerName, _, _ = net.SplitHostPort(addr)
+	}
+	tlsConn := tls.Client(raw, conf)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
+		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
+	}
+
+	// AuthorizePeer expects the peer in the context, in the same form as in a gRPC call.
+	p := &peer.Peer{Addr: raw.RemoteAddr(), AuthInfo: credentials.TLSInfo{State: tlsConn.ConnectionState()}}
+	if site != "" {
+		if err := n.cfg.AuthorizePeer(peer.NewContext(ctx, p), n.cfg.Group, site); err != nil {
+			return nil, refused("%s: %v", addr, err)
+		}
+	}
+	return n.watchConn(tlsConn), nil
 }
 
 // callRaftListener sends a hello to a raft listener and returns the reply. site is the site that is expected
@@ -119,7 +129,9 @@ func (n *Node) callRaftListener(ctx context.Context, addr, site string, hello *t
 	if err != nil {
 		return nil, err
 	}
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // interrupts the read below
+	// Close the connection when ctx ends, to interrupt the read below.
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stop()
 	defer func() { _ = conn.Close() }()
 
 	reply := &treev1.RaftReply{}

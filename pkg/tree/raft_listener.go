@@ -178,34 +178,49 @@ func (l *raftListener) handle(raw net.Conn) {
 
 	conn, ctx, err := l.secure(ctx, raw)
 	if err != nil {
-		l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
+		l.refuse(conn, err)
+		return
+	}
+	hello, err := readHello(conn)
+	if err != nil {
+		l.refuse(conn, err)
+		return
+	}
+
+	// A hello that opens no channel gets a single answer.
+	if hello.GetChannel() == nil {
+		if err := writeFrame(conn, l.answer(ctx, hello)); err != nil {
+			l.refuse(conn, err)
+			return
+		}
 		_ = conn.Close()
 		return
 	}
 
-	hello, err := readHello(conn)
-	switch {
-	case err != nil: // logged below
-	case hello.GetChannel() == nil:
-		err = writeFrame(conn, l.answer(ctx, hello))
-	default:
-		err = l.admitChannel(ctx, hello)
-		if err == nil {
-			// The hello is processed, so the connection must not be closed to make room for new handshakes.
-			l.handshakes.Remove(raw)
-			_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
-			select {
-			case l.channels <- conn:
-				return // raft owns the connection now
-			case <-l.closed:
-			}
-		}
+	if err := l.admitChannel(ctx, hello); err != nil {
+		l.refuse(conn, err)
+		return
 	}
+	// The hello is processed, so the connection must not be closed to make room for new handshakes.
+	l.handshakes.Remove(raw)
+	l.passToRaft(conn)
+}
 
-	if err != nil {
-		l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
-	}
+// refuse logs why a connection can't be served, and closes it.
+func (l *raftListener) refuse(conn net.Conn, err error) {
+	l.node.log.Debug("raft connection refused", "address", conn.RemoteAddr().String(), "error", err)
 	_ = conn.Close()
+}
+
+// passToRaft hands an admitted channel to raft, which then owns it. If raft accepts no more channels, it closes
+// the connection.
+func (l *raftListener) passToRaft(conn net.Conn) {
+	_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
+	select {
+	case l.channels <- conn:
+	case <-l.closed:
+		_ = conn.Close()
+	}
 }
 
 // secure performs the TLS handshake, if raft uses TLS. It returns the connection to use, and a context that
@@ -248,8 +263,7 @@ func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello
 	}
 
 	err := l.node.authorizeMember(ctx, hello.GetGroup(), hello.GetSite())
-	isCaller := func(s Server) bool { return s.Site == hello.GetSite() }
-	if errors.Is(err, ErrRemoved) && slices.ContainsFunc(l.node.Servers(), isCaller) {
+	if errors.Is(err, ErrRemoved) && l.isInRaftConfiguration(hello.GetSite()) {
 		// The catalog marks the site as removed, but raft's configuration still has the site, so raft still
 		// needs its messages. Admit the site if its certificate is accepted.
 		return l.node.cfg.AuthorizePeer(ctx, hello.GetGroup(), hello.GetSite())
@@ -261,6 +275,11 @@ func (l *raftListener) admitChannel(ctx context.Context, hello *treev1.RaftHello
 	l.noteCallerAddress(hello)
 	// Refuse a copy of a server while its original still answers.
 	return l.node.refuseClone(ctx, hello)
+}
+
+// isInRaftConfiguration reports whether raft's configuration has a server of a site.
+func (l *raftListener) isInRaftConfiguration(site string) bool {
+	return slices.ContainsFunc(l.node.Servers(), func(s Server) bool { return s.Site == site })
 }
 
 // noteCallerAddress records the raft address of the authorized member that has sent a hello, in case that member

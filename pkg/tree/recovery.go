@@ -182,33 +182,11 @@ func (a *recoveryAnswers) planFinish(
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	report.Answered = slices.Sorted(maps.Keys(a.byGroup))
-	report.Unverified = a.unverified
-	for _, group := range report.Answered {
-		answer := a.byGroup[group]
-		if rival := answer.GetRival(); rival != "" && !slices.Contains(report.Rivals, rival) {
-			report.Rivals = append(report.Rivals, rival)
-		}
-		// The new succession must be higher than that of any headquarters that a group has followed.
-		followed := min(answer.GetSuccession(), maxSuccession)
-		report.Succession = max(report.Succession, followed+1)
-	}
-
-	// Decide which records are taken back. A ref is undecided if a person must choose its image, for example
-	// because the groups have different ones. The changes may include records of undecided refs, but the
-	// report lists those refs under Undecided and not under Taken.
+	a.reportAnswers(report)
 	takenBack, undecided := a.records.Decide(snap, headquarters, groups)
 	changes := takeBackChanges(takenBack)
-	takenBack = slices.DeleteFunc(takenBack, (*catalogv1.TakeBack).GetUndecided)
-
+	reportRefs(report, takenBack, undecided)
 	report.LostBudgets = a.lostBudgets(snap)
-	report.TakenTotal = uint32(len(takenBack))
-	report.UndecidedTotal = uint32(len(undecided))
-	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
-	newest := takenBack[max(0, len(takenBack)-maxReportedRefs):]
-	for _, t := range slices.Backward(newest) {
-		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
-	}
 
 	// Take back the freeze of headquarters, if the groups have one that ends later than the restored one.
 	freeze := a.commonFreeze()
@@ -220,6 +198,40 @@ func (a *recoveryAnswers) planFinish(
 		})
 	}
 	return report, changes
+}
+
+// reportAnswers adds to a report which groups have answered, and which rivals they follow. The caller must hold
+// a.mu.
+func (a *recoveryAnswers) reportAnswers(report *treev1.RecoveryReport) {
+	report.Answered = slices.Sorted(maps.Keys(a.byGroup))
+	report.Unverified = a.unverified
+	for _, group := range report.Answered {
+		answer := a.byGroup[group]
+		if rival := answer.GetRival(); rival != "" && !slices.Contains(report.Rivals, rival) {
+			report.Rivals = append(report.Rivals, rival)
+		}
+		// The new succession must be higher than that of any headquarters that a group has followed.
+		followed := min(answer.GetSuccession(), maxSuccession)
+		report.Succession = max(report.Succession, followed+1)
+	}
+}
+
+// reportRefs adds to a report the refs that are taken back, newest first, and the undecided refs. A ref is
+// undecided if a person must choose its image, for example because the groups have different ones. The record
+// of such a ref may be taken back too, but the report lists the ref only as undecided.
+func reportRefs(report *treev1.RecoveryReport, takenBack []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
+	for _, t := range slices.Backward(takenBack) {
+		if t.GetUndecided() {
+			continue
+		}
+		report.TakenTotal++
+		if len(report.Taken) < maxReportedRefs {
+			report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
+		}
+	}
+
+	report.UndecidedTotal = uint32(len(undecided))
+	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
 }
 
 // describeTaken describes a record that is taken back, for the report. It lists the image that groups have by
@@ -346,9 +358,7 @@ func (l *leadership) finishRestoreLocked(
 ) (*treev1.RecoveryReport, error) {
 	answers := l.answersFor(snap)
 	if !recovery.IsPending(snap.Recovery()) {
-		answers.mu.Lock()
-		defer answers.mu.Unlock()
-		return proto.CloneOf(cmp.Or(answers.report, &treev1.RecoveryReport{Finished: true})), nil
+		return answers.finishedReport(), nil
 	}
 
 	// Look for the former headquarters, because the restore must not end while that one still answers. former
@@ -372,7 +382,20 @@ func (l *leadership) finishRestoreLocked(
 	if err := l.takeBack(ctx, actor, changes); err != nil {
 		return nil, err
 	}
-	markFinished := func(r *catalogv1.Recovery) {
+	if err := l.markRestoreFinished(ctx, actor, snap, report); err != nil {
+		return nil, err
+	}
+
+	report.Finished = true
+	answers.keepOnlyReport(report)
+	return report, nil
+}
+
+// markRestoreFinished commits the end of the restore, with the succession and the rivals of report.
+func (l *leadership) markRestoreFinished(
+	ctx context.Context, actor string, snap *catalog.Snapshot, report *treev1.RecoveryReport,
+) error {
+	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		r.Phase = catalogv1.Recovery_PHASE_UNSPECIFIED
 		r.FormerAlive = ""
 		if snap.Level() >= feature.UndecidedTags {
@@ -385,18 +408,26 @@ func (l *leadership) finishRestoreLocked(
 		}
 		r.Succession = report.GetSuccession()
 		r.Replaces = report.GetRivals()
-	}
-	if err := l.changeRecovery(ctx, actor, markFinished); err != nil {
-		return nil, err
-	}
+	})
+}
 
-	// Free the records, and keep the report for a repeated call.
-	report.Finished = true
-	answers.mu.Lock()
-	defer answers.mu.Unlock()
-	answers.records = lost.Records{}
-	answers.report = proto.CloneOf(report)
-	return report, nil
+// keepOnlyReport frees the records of a finished restore, and keeps its report for a repeated call.
+func (a *recoveryAnswers) keepOnlyReport(report *treev1.RecoveryReport) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.records = lost.Records{}
+	a.report = proto.CloneOf(report)
+}
+
+// finishedReport returns a copy of the report of a finished restore. If another leader has finished it, the
+// report says only that it is finished.
+func (a *recoveryAnswers) finishedReport() *treev1.RecoveryReport {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.report == nil {
+		return &treev1.RecoveryReport{Finished: true}
+	}
+	return proto.CloneOf(a.report)
 }
 
 // takeBackChanges wraps each TakeBack in a change of the catalog.
@@ -477,7 +508,12 @@ func (l *leadership) addBlockers(report *treev1.RecoveryReport) {
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {
 		listUndecided(report, snap)
 	}
+	l.addBlockedGroups(report, snap)
+}
 
+// addBlockedGroups adds to a report the groups that can't follow the new epoch by themselves. It also removes
+// the groups that already follow it from the missing ones.
+func (l *leadership) addBlockedGroups(report *treev1.RecoveryReport, snap *catalog.Snapshot) {
 	canSign := l.node.trust.signingKey(snap) != nil
 	for _, g := range l.node.Health().Groups {
 		epoch := g.GetPosition().GetEpoch()
@@ -573,31 +609,21 @@ func (l *leadership) changeRecovery(ctx context.Context, actor string, change fu
 func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 	n := l.node
 	began := time.Now()
-	ready := false
-	for {
+	for ready := false; !ready; {
 		snap := n.Catalog()
-		if snap.Recovery().GetPhase() != catalogv1.Recovery_PHASE_FINISHING {
+		if !finishesByItself(snap) {
 			return nil
 		}
-		if ready {
-			break
-		}
-
-		// An adopted catalog comes from a group below, and does not list the other groups. So wait at least
-		// Timeouts.Grace for those groups to attach. Every restored catalog has at least one ancestor, the
-		// saved epoch.
-		ancestors := snap.Ancestors()
-		isAdopted := ancestors[len(ancestors)-1].GetAdopted()
-		waited := time.Since(began)
-		knowsAllGroups := !isAdopted || waited > n.cfg.Timeouts.Grace
-		allAnswered := l.haveAllAnswered(snap)
-		isComplete := knowsAllGroups && allAnswered
-		ready = isComplete || waited > maxAnswerGraces*n.cfg.Timeouts.Grace
+		ready = l.hasWaitedEnough(snap, time.Since(began))
 
 		// Pause even when ready, so that the last child can report the groups below it.
 		if !pause(ctx, n.cfg.Timeouts.Stream) {
 			return context.Cause(ctx)
 		}
+	}
+	// The phase may have changed during the last pause.
+	if !finishesByItself(n.Catalog()) {
+		return nil
 	}
 
 	_, err := n.FinishRestore(ctx, leaderActor, &treev1.RecoveryOrder{SkipOffline: true})
@@ -613,6 +639,28 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 			r.Phase = catalogv1.Recovery_PHASE_WAITING
 		}
 	})
+}
+
+// finishesByItself reports whether the catalog has a restore that is meant to finish without a person.
+func finishesByItself(snap *catalog.Snapshot) bool {
+	return snap.Recovery().GetPhase() == catalogv1.Recovery_PHASE_FINISHING
+}
+
+// hasWaitedEnough reports whether a restore that has waited for the groups for some time may finish.
+func (l *leadership) hasWaitedEnough(snap *catalog.Snapshot, waited time.Duration) bool {
+	grace := l.node.cfg.Timeouts.Grace
+	if !l.haveAllAnswered(snap) {
+		return waited > maxAnswerGraces*grace
+	}
+
+	// Every restored catalog has at least one ancestor, and the last one is the saved epoch.
+	ancestors := snap.Ancestors()
+	saved := ancestors[len(ancestors)-1]
+	// An adopted catalog comes from a group below, and does not list the other groups. Give them time to attach.
+	if saved.GetAdopted() {
+		return waited > grace
+	}
+	return true
 }
 
 // finishAutomatically repeats finishWhenAnswered until it succeeds or the term ends. In the latter case, the
