@@ -382,7 +382,7 @@ func (r *Registry) HasHolds(repo string) bool {
 // MayBeHeld reports whether the content that a request failed to find in repo may be in a private hold. That
 // requires that err means missing content, and that this site has private holds for repo.
 func (r *Registry) MayBeHeld(repo string, err error) bool {
-	// Some registries answer "unauthorized" for a repository that does not exist.
+	// Harbor answers "unauthorized" for a project that does not exist.
 	isMissing := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
 	return isMissing && r.HasPrivateHolds(repo)
 }

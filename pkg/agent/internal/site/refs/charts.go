@@ -44,18 +44,17 @@ func WaitsForImages(m registry.Manifest) bool {
 		parsed.ArtifactType == "application/vnd.cncf.flux.config.v1+json"
 }
 
-// isArriving reports whether a pending ref can be expected to get its tag soon. It returns false in these
-// cases:
-//
-//   - p is nil, or the tag is left as it is on purpose.
-//   - Only the content is being fetched (Ahead).
-//   - The registry has refused the ref.
-//   - The ref is stalled.
+// isArriving reports whether a pending ref can be expected to get its tag soon. p may be nil.
 func isArriving(p *treev1.PendingRef) bool {
-	if p == nil || isLeftAsIs(p.GetState()) {
-		return false
+	switch {
+	case p == nil, isLeftAsIs(p.GetState()):
+		return false // the site does not intend to move the tag
+	case p.GetAhead():
+		return false // only the content is being fetched
+	case p.GetRefused():
+		return false // the registry has refused the ref
 	}
-	return !p.GetAhead() && !p.GetRefused() && p.GetAttempts() < stalledAttempts
+	return p.GetAttempts() < stalledAttempts
 }
 
 // CheckImages returns a *Wait if the tag of a chart must wait for an image that was pushed before it, and nil
@@ -72,7 +71,9 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 	pending := t.pending.all.Copy()
 	isReadingCatalog := t.expectsOlder || t.reached < chart.GetRevision()
 	t.mu.Unlock()
-	if isReadingCatalog { // the chart's images may not be pending yet
+
+	// Until the site has read all records up to the chart's, the chart's images may not be pending yet.
+	if isReadingCatalog {
 		return &Wait{For: queue.OlderTags, After: time.Second}
 	}
 
@@ -92,22 +93,20 @@ func (t *Table) CheckImages(chart *catalogv1.Record) error {
 }
 
 // firstBlockingImage returns the first image of a chart's project for which the chart must wait, or nil.
-func (t *Table) firstBlockingImage(pending sorted.Set[*treev1.PendingRef], chart *catalogv1.Record) (blocking *treev1.PendingRef) {
-	// The prefix includes its slash, and is empty if the repository is in no project.
-	repo := catalog.RefOf(chart).Repository
-	projectPrefix := repo[:strings.Index(repo, "/")+1]
+func (t *Table) firstBlockingImage(
+	pending sorted.Set[*treev1.PendingRef], chart *catalogv1.Record,
+) (blocking *treev1.PendingRef) {
+	prefix := projectPrefix(catalog.RefOf(chart).Repository)
 
 	// The pending refs are sorted by name, so the scan starts at the project's prefix.
 	scanned := 0
-	pending.Ascend(&treev1.PendingRef{Repository: projectPrefix}, func(p *treev1.PendingRef) bool {
-		rest, hasPrefix := strings.CutPrefix(p.GetRepository(), projectPrefix)
-		if !hasPrefix {
-			return false
+	pending.Ascend(&treev1.PendingRef{Repository: prefix}, func(p *treev1.PendingRef) bool {
+		if !strings.HasPrefix(p.GetRepository(), prefix) {
+			return false // the scan has passed the project
 		}
 
-		// The empty prefix matches every repository, so those with a project must be skipped here.
-		isInOtherProject := projectPrefix == "" && strings.Contains(rest, "/")
-		if !isInOtherProject && t.blocksChart(p, chart) {
+		// An empty prefix also matches the repositories of all projects, so compare again.
+		if projectPrefix(p.GetRepository()) == prefix && t.blocksChart(p, chart) {
 			blocking = p
 			return false
 		}
@@ -115,6 +114,12 @@ func (t *Table) firstBlockingImage(pending sorted.Set[*treev1.PendingRef], chart
 		return scanned < maxScanned
 	})
 	return blocking
+}
+
+// projectPrefix returns the project of a repository with its slash, such as "shop/" for "shop/web". It returns ""
+// if the repository is in no project.
+func projectPrefix(repo string) string {
+	return repo[:strings.Index(repo, "/")+1]
 }
 
 // blocksChart reports whether a chart must wait for the pending ref p. That is the case if p is an image, was
@@ -142,7 +147,8 @@ func (t *Table) blocksChart(p *treev1.PendingRef, chart *catalogv1.Record) bool 
 
 	// If the manifest is not in the cache, the ref counts as an image.
 	m, _ := t.deps.Store.PeekManifest(image.GetTarget().GetDigest())
-	return !WaitsForImages(registry.Manifest(m))
+	isChart := WaitsForImages(registry.Manifest(m))
+	return !isChart
 }
 
 // isShortlyBefore reports whether first is at most chartLookback before second. It returns false if a time is

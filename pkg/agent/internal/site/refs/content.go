@@ -50,7 +50,8 @@ func (t *Table) ForgetAhead() {
 // returns true if there is no such content: the record has no staged or promoted images and is not a pin, or
 // it has expired.
 func (t *Table) HasAhead(record *catalogv1.Record) bool {
-	if !desired.HoldsContent(record) || catalog.Optional(record) {
+	hasExpired := catalog.Optional(record)
+	if hasExpired || !desired.HoldsContent(record) {
 		return true
 	}
 	return t.get(catalog.RefOf(record)).aheadRevision == record.GetRevision()
@@ -82,6 +83,7 @@ func (t *Table) NoteLoss(ref catalog.Ref, condition *treev1.Trouble) error {
 		return err
 	}
 
+	// The ref fails whatever its state was. It is skipped, so newer tags of the repository do not wait for it.
 	t.apply(ref, transition{from: isAny, to: Failed, skipped: true}, func(p *treev1.PendingRef) {
 		p.Revision = wanted.GetRevision()
 		p.Reason = condition.GetSummary()

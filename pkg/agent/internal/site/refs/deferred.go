@@ -10,10 +10,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// While the queue is full, a site does not queue each record that it reads from the catalog. It "defers" the record: it
-// only remembers the repository, and processes all records of that repository later. A record counts as "processed" once
-// it is either delivered or pending. Records of rollouts and urgent images are never deferred. They are processed "out of
-// turn", and the site reports their revisions one by one.
+// A record counts as "processed" once it is either delivered or pending. A site reports the revision up to which
+// it has processed all records. Table.SetReached sets that revision.
+//
+// While the queue is full, a site "defers" the records that it reads from the catalog: it only remembers their
+// repositories, and processes all records of these repositories later. Records of rollouts and urgent images are
+// never deferred. They are processed "out of turn", and the site reports their revisions one by one.
 
 // maxOutOfTurn is the maximum number of revisions that a site reports as processed out of turn.
 const maxOutOfTurn = 500
@@ -41,7 +43,10 @@ func (t *Table) Defer(ref catalog.Ref, revision uint64) {
 
 	d := &t.deferred
 	if len(d.repos) == 0 {
-		*d = deferredRecords{isDeferred: map[string]bool{}, beforeFirst: revision - 1, outOfTurn: d.outOfTurn}
+		// Nothing is deferred, so a new range of revisions begins.
+		d.isDeferred = map[string]bool{}
+		d.beforeFirst = revision - 1
+		d.last = revision
 	}
 
 	d.beforeFirst = min(d.beforeFirst, revision-1)
@@ -59,9 +64,13 @@ func (t *Table) NoteOutOfTurn(revision uint64) {
 	defer t.mu.Unlock()
 
 	d := &t.deferred
-	if i, found := slices.BinarySearch(d.outOfTurn, revision); !found {
-		d.outOfTurn = slices.Insert(d.outOfTurn, i, revision)
-		d.outOfTurn = d.outOfTurn[max(0, len(d.outOfTurn)-maxOutOfTurn):]
+	i, found := slices.BinarySearch(d.outOfTurn, revision)
+	if found {
+		return
+	}
+	d.outOfTurn = slices.Insert(d.outOfTurn, i, revision)
+	if excess := len(d.outOfTurn) - maxOutOfTurn; excess > 0 {
+		d.outOfTurn = d.outOfTurn[excess:]
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
@@ -43,7 +44,7 @@ func (t *Table) demoteEarlierBuilds() {
 
 	for _, tag := range moved {
 		for _, ref := range t.earlierBuilds(tag) {
-			t.editLocked(ref, (*entry).demote)
+			t.editLocked(ref, func(e *entry) { e.demote() })
 		}
 	}
 }
@@ -64,34 +65,44 @@ func (e *entry) demote() {
 // demoteIfOvertaken demotes the delivery of a newly pushed tag that is between two others. For example, app:2 is
 // demoted if the link is still busy with app:1, and app:3 is already waiting.
 //
-// This applies only if the group keeps only its newest tags (subscribe.keep). The newest image should then go next,
-// since the group will keep it the longest.
+// This applies only if the group keeps only its newest tags (subscribe.keep). The newest image should then go
+// next, since the group will keep it the longest.
 func (t *Table) demoteIfOvertaken(ref catalog.Ref, delivery *activeDelivery) {
-	isNewTag := delivery.priority == transferv1.Priority_PRIORITY_PUSH && len(delivery.record.GetHistory()) == 0
-	if !isNewTag || t.deps.Desired.Catalog().Keep() == 0 || t.retainsByOrder() {
+	if delivery.priority != transferv1.Priority_PRIORITY_PUSH || hasMoved(delivery.record) {
+		return // it is not a newly pushed tag
+	}
+	keepsAllTags := t.deps.Desired.Catalog().Keep() == 0
+	if keepsAllTags || t.retainsByOrder() {
 		return
 	}
 
 	t.edit(ref, func(e *entry) {
-		if e.delivery != delivery || e.orderItem == nil || delivery.replaced.Load() {
-			return
+		if e.delivery != delivery || e.orderItem == nil {
+			return // the delivery has ended, or the tag has left the order
 		}
-
-		// behindOlder means that an older image will finish no later than this one, and is not demoted.
-		var behindOlder, hasNewer bool
-		for otherRef, other := range t.competitors(ref, delivery) {
-			isNewer := catalog.CompareAge(other.record, delivery.record) < 0
-			if isNewer {
-				hasNewer = true
-			} else if !t.entries[otherRef].isDemoted() && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
-				behindOlder = true
-			}
-		}
-
-		if behindOlder && hasNewer {
+		// A replaced delivery was allowed to finish although a newer image is wanted, so it keeps its rank.
+		if !delivery.replaced.Load() && t.isOvertaken(ref, delivery) {
 			e.demote()
 		}
 	})
+}
+
+// hasMoved reports whether the tag of a record has pointed to other images before.
+func hasMoved(record *catalogv1.Record) bool { return len(record.GetHistory()) > 0 }
+
+// isOvertaken reports whether a newer image of the repository is on its way, while the delivery is still behind
+// an older one. That older image must not be demoted, and must finish no later. The caller must hold t.mu.
+func (t *Table) isOvertaken(ref catalog.Ref, delivery *activeDelivery) bool {
+	var hasNewer, isBehindOlder bool
+	for otherRef, other := range t.competitors(ref, delivery) {
+		isNewer := catalog.CompareAge(other.record, delivery.record) < 0
+		if isNewer {
+			hasNewer = true
+		} else if !t.entries[otherRef].isDemoted() && other.bytesLeft.Load() <= delivery.bytesLeft.Load() {
+			isBehindOlder = true
+		}
+	}
+	return hasNewer && isBehindOlder
 }
 
 // earlierBuilds returns the pending refs that point to a former image of a moved tag. It searches the order of
@@ -103,9 +114,9 @@ func (t *Table) earlierBuilds(moved *orderItem) (builds []catalog.Ref) {
 	}
 
 	_, movedRecord := t.deps.Desired.Record(moved.ref())
+	search := buildSearch{movedRecord: movedRecord, movedDelivery: movedEntry.delivery}
 	history := movedRecord.GetHistory()
-	unrelated := 0       // the number of tags in a row that are not earlier builds
-	pastHistory := false // whether the search has passed the oldest image of a full history
+	unrelated := 0 // the number of tags in a row that are not earlier builds
 
 	t.order.Descend(moved, func(older *orderItem) bool {
 		if older.repository != moved.repository {
@@ -113,26 +124,46 @@ func (t *Table) earlierBuilds(moved *orderItem) (builds []catalog.Ref) {
 		}
 
 		_, wanted := t.deps.Desired.Record(older.ref())
-		image := catalog.TagDigest(wanted)
-		isBeingDelivered := movedEntry.delivery != nil && movedEntry.delivery.image == image
-		stillNeeded := image == catalog.TagDigest(movedRecord) || isBeingDelivered
-		hasMoved := len(wanted.GetHistory()) > 0
-
-		// The history of a record lists only the last few images. Beyond the oldest of them, the search can't
-		// tell which tags are builds. So it assumes that they all are, except for fresh pushes.
-		isAssumedBuild := pastHistory && !t.isFresh(wanted, t.entries[older.ref()].pending.GetSince().AsTime())
-		isBuild := isAssumedBuild || slices.Contains(history, image)
-		if !isBuild || stillNeeded || hasMoved {
+		if !t.isEarlierBuild(search, older.ref(), wanted) {
 			unrelated++
 			return unrelated < maxUnrelated
 		}
 
 		builds = append(builds, older.ref())
 		unrelated = 0
-		if catalog.HistoryFull(movedRecord) && image == history[len(history)-1] {
-			pastHistory = true
+		if catalog.HistoryFull(movedRecord) && catalog.TagDigest(wanted) == history[len(history)-1] {
+			search.isPastHistory = true
 		}
 		return true
 	})
 	return builds
+}
+
+// buildSearch is the state of the search for the earlier builds of one moved tag.
+type buildSearch struct {
+	movedRecord *catalogv1.Record
+	// movedDelivery is the delivery of the moved tag, or nil if there is none.
+	movedDelivery *activeDelivery
+	// isPastHistory is true once the search has passed the oldest image of a history that has its maximum length.
+	isPastHistory bool
+}
+
+// isEarlierBuild reports whether a ref in the order, whose record is wanted, is an earlier build of the moved
+// tag. The caller must hold t.mu.
+func (t *Table) isEarlierBuild(search buildSearch, ref catalog.Ref, wanted *catalogv1.Record) bool {
+	image := catalog.TagDigest(wanted)
+	switch {
+	case hasMoved(wanted):
+		return false // a build's own tag never moves
+	case image == catalog.TagDigest(search.movedRecord):
+		return false // this is the current build
+	case search.movedDelivery != nil && search.movedDelivery.image == image:
+		return false // the moved tag is still being delivered with this image
+	case slices.Contains(search.movedRecord.GetHistory(), image):
+		return true
+	case search.isPastHistory:
+		// The history no longer tells which tags are builds. Assume that they all are, except for fresh pushes.
+		return !t.isFresh(wanted, t.entries[ref].pending.GetSince().AsTime())
+	}
+	return false
 }

@@ -54,6 +54,7 @@ func (st Stored) InEpochOf(snap *catalog.Snapshot) Stored {
 // With BaseRevision 0, the ref counts as new, and a push to it is published. If the revision stayed, the
 // catalog would seem to be older than this site's content.
 func (st Stored) WithoutPrunedRevision(snap *catalog.Snapshot, wanted *catalogv1.Record) Stored {
+	// Pruned is the revision up to which the catalog has removed its tombstones.
 	if wanted == nil && st.BaseRevision <= snap.Pruned() {
 		st.BaseRevision = 0
 	}
@@ -65,9 +66,17 @@ func (st Stored) WithoutPrunedRevision(snap *catalog.Snapshot, wanted *catalogv1
 func (st Stored) MissedDeletion(snap *catalog.Snapshot) bool {
 	revision := st.InEpochOf(snap).BaseRevision
 	wasDelivered := st.Base != "" && revision > 0
-	// PrunedEarly is the revision of the last prune that did not wait for all sites. A missing record proves a
-	// deletion only if headquarters has never lost records.
-	return wasDelivered && revision <= snap.PrunedEarly() && snap.NeverLostRecords()
+	if !wasDelivered {
+		return false
+	}
+
+	// A prune usually waits until all sites have applied the tombstones. PrunedEarly is the revision of the last
+	// prune that did not.
+	if revision > snap.PrunedEarly() {
+		return false
+	}
+	// A missing record proves a deletion only if headquarters has never lost records.
+	return snap.NeverLostRecords()
 }
 
 // LastChange returns the last change of the catalog that this site has applied to a tag. observed is the
@@ -88,11 +97,12 @@ func (st Stored) LastChange(observed string) *catalogv1.Decision {
 // 0.
 func epochAndRevision(snap *catalog.Snapshot, wanted *catalogv1.Record) (epoch string, revision uint64) {
 	history := recovery.HistoryOf(snap)
-	if snap.EpochOf(wanted) != "" {
+	if isEpochKnown := snap.EpochOf(wanted) != ""; isEpochKnown {
 		return history.Epoch, wanted.GetRevision()
 	}
 	if len(history.Ancestors) == 0 {
 		return history.Epoch, 0
 	}
-	return history.Ancestors[len(history.Ancestors)-1].GetPosition().GetEpoch(), wanted.GetRevision()
+	backup := history.Ancestors[len(history.Ancestors)-1]
+	return backup.GetPosition().GetEpoch(), wanted.GetRevision()
 }

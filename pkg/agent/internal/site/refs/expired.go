@@ -15,12 +15,13 @@ import (
 // (Existing).
 func (st Stored) TagMayExist() bool { return st.Base != "" || st.Intent != "" || st.Existing }
 
-// MarkExpiredGone stores that the registry no longer has the tag of an expired record. The tag was seen to be
+// MarkExpiredGone stores that the registry no longer has the tag of an expired record, and makes the ref synced.
+// A record expires when headquarters deletes its tag, but lets the other sites keep it. The tag was seen to be
 // missing after the time checkedAfter. If the record stops being expired, the tag is delivered like a new one.
 func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, checkedAfter time.Time) error {
 	ref := catalog.RefOf(wanted)
 	snap := t.deps.Desired.Catalog()
-	st := store.RefState{At: checkedAfter}
+	st := store.RefState{At: checkedAfter} // it has no Base, since the tag does not exist
 	st.Epoch, st.BaseRevision = epochAndRevision(snap, wanted)
 	if err := t.put(ref, st); err != nil {
 		return err
@@ -37,10 +38,11 @@ func (t *Table) MarkExpiredGone(wanted *catalogv1.Record, checkedAfter time.Time
 func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 	for other := range t.deps.Desired.Catalog().Releases(wanted.GetRepository()) {
 		isNewer := catalog.CompareAge(other, wanted) < 0
-		if isNewer || desired.HasContent(other, catalog.TagDigest(wanted)) {
-			if st, _ := t.Stored(catalog.RefOf(other)); st.TagMayExist() {
-				return true
-			}
+		if !isNewer && !desired.HasContent(other, catalog.TagDigest(wanted)) {
+			continue
+		}
+		if st, _ := t.Stored(catalog.RefOf(other)); st.TagMayExist() {
+			return true
 		}
 	}
 	return false
@@ -49,14 +51,10 @@ func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 // ForgetPruned removes the stored states of tags that are gone, once the catalog has pruned (removed) their
 // tombstones. A tombstone is the record of a deleted tag.
 func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
-	isPruned := func(st store.RefState) bool {
-		tagMayExist := Stored{RefState: st}.TagMayExist()
-		return !tagMayExist && st.BaseRevision > 0 && st.BaseRevision <= snap.Pruned()
-	}
 
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {
-		if _, ok := snap.Get(ref); !ok && isPruned(st.RefState) {
+		if _, hasRecord := snap.Get(ref); !hasRecord && st.isPruned(snap) {
 			ids = append(ids, ref.String())
 		}
 		return true
@@ -67,6 +65,17 @@ func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
 
 	// A state may have changed since it was read, so it is checked again. An empty state removes the entry.
 	return t.deps.Store.UpdateRefStates(ids, func(_ string, st store.RefState, _ bool) (store.RefState, bool) {
-		return store.RefState{}, isPruned(st)
+		write := Stored{RefState: st}.isPruned(snap)
+		return store.RefState{}, write
 	})
+}
+
+// isPruned reports whether the state describes a tag that is gone, and comes from a revision up to which the
+// catalog has pruned its tombstones.
+func (st Stored) isPruned(snap *catalog.Snapshot) bool {
+	if st.TagMayExist() {
+		return false
+	}
+	comesFromRecord := st.BaseRevision > 0
+	return comesFromRecord && st.BaseRevision <= snap.Pruned()
 }

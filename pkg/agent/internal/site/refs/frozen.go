@@ -63,8 +63,9 @@ func (t *Table) NoteFirstRecord(snap *catalog.Snapshot) {
 		}
 	}
 
-	err := t.deps.Store.PutValue(firstRecordKey, []byte(t.firstRecordAt.Format(time.RFC3339Nano)))
-	t.isNewSite = err != nil
+	if err := t.deps.Store.PutValue(firstRecordKey, []byte(t.firstRecordAt.Format(time.RFC3339Nano))); err == nil {
+		t.isNewSite = false
+	}
 }
 
 // isNewerThan reports whether this site got its first record after the start of a freeze.
@@ -107,11 +108,7 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 		return FrozenImage{}, nil
 	}
 
-	digest := st.Base
-	known := true
-	if digest == "" && t.isNewerThan(freeze) {
-		digest, known = view.ServedAtFreeze(snap, freeze, record)
-	}
+	digest, known := t.digestBeforeFreeze(snap, freeze, record, st)
 	if !known {
 		return FrozenImage{}, causes.ErrFrozenLost
 	}
@@ -124,38 +121,57 @@ func (t *Table) FrozenImage(record *catalogv1.Record, st Stored) (FrozenImage, e
 	if digest == "" || snap.Purged(ref.Repository, digest) {
 		return FrozenImage{}, nil
 	}
-	if atFreeze, _ := snap.AtFreeze(freeze, record); catalog.Optional(view.Project(atFreeze)) {
+	recordAtFreeze, _ := snap.AtFreeze(freeze, record)
+	if hadExpired := catalog.Optional(view.Project(recordAtFreeze)); hadExpired {
 		return FrozenImage{}, nil // no site gets an image that had expired
 	}
 
 	return t.DescribeFrozenImage(snap, record, digest)
 }
 
-// NoteShared updates the base of a frozen tag in a shared registry. observed is the digest that the tag points
-// to. That digest becomes the base if the record lists it as a newer image than the stored base.
+// digestBeforeFreeze returns the digest that a tag pointed to before a freeze, or "" if the tag did not exist.
+// known is false if that can't be determined.
+func (t *Table) digestBeforeFreeze(
+	snap *catalog.Snapshot, freeze *catalogv1.Freeze, record *catalogv1.Record, st Stored,
+) (digest string, known bool) {
+	if st.Base == "" && t.isNewerThan(freeze) {
+		return t.deps.Desired.ServedAtFreeze(snap, freeze, record)
+	}
+	return st.Base, true
+}
+
+// NoteShared updates the base of a frozen tag in a registry that several members share. observed is the digest
+// that the tag points to. That digest becomes the base if the record lists it as a newer image than the stored
+// base.
 //
 // That happens if another member has put the image while this site was away. With the outdated base, this site
 // would bring back an older image after the registry is wiped.
 func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	view := t.deps.Desired
-	wanted := view.Project(record)
+	if !view.IsStorageShared() || observed == "" {
+		return nil
+	}
+
+	wanted := view.Project(record) // the record as it applies to this group
 	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
 	observedIndex := slices.Index(newestFirst, observed)
-	if !view.IsStorageShared() || observed == "" || observedIndex < 0 {
-		return nil
+	if observedIndex < 0 {
+		return nil // the record does not list the image
 	}
+	sameOrNewer := newestFirst[:observedIndex+1]
 
 	st, err := t.Stored(catalog.RefOf(record))
-	if err != nil || st.IsOld() {
+	if err != nil {
 		return err
 	}
-
-	// The stored base is older unless it is observed itself, or comes before observed in newestFirst.
-	baseIsOlder := st.BaseRevision < record.GetRevision() && !slices.Contains(newestFirst[:observedIndex+1], st.Base)
-	if !baseIsOlder {
-		return nil
+	if st.IsOld() {
+		return nil // fanout does not manage the tag here
+	}
+	if st.BaseRevision >= record.GetRevision() || slices.Contains(sameOrNewer, st.Base) {
+		return nil // the base is not outdated
 	}
 
+	// MarkReturned stores the target of a record as the base, and keeps the stored revision.
 	observedRecord := &catalogv1.Record{
 		Repository: record.GetRepository(),
 		Tag:        record.GetTag(),
@@ -169,8 +185,10 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 // any other digest, it returns causes.ErrFrozenLost.
 func (t *Table) DescribeFrozenImage(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (FrozenImage, error) {
 	view := t.deps.Desired
-	if wanted := view.Project(record); catalog.TagDigest(wanted) == digest && !catalog.Optional(wanted) {
-		return FrozenImage{Wanted: wanted, From: record}, nil
+	current := view.Project(record) // the record as it applies to this group
+	hasExpired := catalog.Optional(current)
+	if catalog.TagDigest(current) == digest && !hasExpired {
+		return FrozenImage{Wanted: current, From: record}, nil
 	}
 
 	// Make up a record for the former image. It gets an earlier revision, so that the current record still counts

@@ -41,28 +41,18 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	snap := t.deps.Desired.Catalog()
 	now := t.deps.Env.Now()
 	wasLost := !lostAt.IsZero()
-	isStale := func(st Stored) bool { return wasLost && !st.At.After(lostAt) }
 
-	var present []string
-	for tag := range tags {
-		// Fallback tags, which list the referrers of an image, and holds are not tags of users.
-		_, isFallback := registry.IsFallbackTag(tag)
-		if !isFallback && !registry.IsHoldTag(tag) {
-			present = append(present, repo+":"+tag)
+	err := t.updateStored(userTagIDs(repo, tags), func(ref catalog.Ref, st Stored) (_ store.RefState, write bool) {
+		if st.Known && !st.isStale(lostAt) {
+			return st.RefState, false
 		}
-	}
-	slices.Sort(present) // in the order of the store's keys
-
-	err := t.updateStored(present, func(ref catalog.Ref, st Stored) (store.RefState, bool) {
-		record, inCatalog := snap.Get(ref)
-		isRestored := recovery.HistoryOf(snap).IsRestored(record, catalog.TagDigest(record))
-		switch {
-		case st.Known && !isStale(st), st.BaseRevision > 0:
-			// Keep the state. If it is stale and came from a record, that record is delivered again.
-		case !inCatalog, isRestored && !wasLost:
-			// The tag has no record, or only a record from a restored backup of the catalog. So it is old.
-			return store.RefState{Existing: true, At: now}, true
-		case !st.Known && wasLost:
+		if st.BaseRevision > 0 {
+			return st.RefState, false // the stale state came from a record, which is delivered again
+		}
+		if isUnrecorded(snap, ref, wasLost) {
+			return store.RefState{Existing: true, At: now}, true // the tag is old
+		}
+		if !st.Known && wasLost {
 			// The tag has a record but no state, and the registry was wiped or restored. Give it a state that is
 			// stale on purpose. The tag then does not count as a push until it has matched its record.
 			return store.RefState{At: lostAt}, true
@@ -72,17 +62,43 @@ func (t *Table) MarkOld(repo string, tags map[string]bool, lostAt time.Time) err
 	if err != nil || !wasLost {
 		return err
 	}
-	return t.resetLostTags(snap, repo, tags, isStale)
+	return t.resetLostTags(snap, repo, tags, lostAt)
+}
+
+// isStale reports whether the state was stored before the registry was lost. lostAt is as for MarkOld.
+func (st Stored) isStale(lostAt time.Time) bool { return !lostAt.IsZero() && !st.At.After(lostAt) }
+
+// userTagIDs returns "repository:tag" for each tag, in the order of the store's keys. It leaves out the tags
+// that are not those of users: holds, and fallback tags, which list the referrers of an image.
+func userTagIDs(repo string, tags map[string]bool) (ids []string) {
+	for tag := range tags {
+		_, isFallback := registry.IsFallbackTag(tag)
+		if !isFallback && !registry.IsHoldTag(tag) {
+			ids = append(ids, repo+":"+tag)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// isUnrecorded reports whether the catalog has no record that accounts for a tag. A record from a restored backup
+// of the catalog counts only if the registry was wiped or restored, too (wasLost).
+func isUnrecorded(snap *catalog.Snapshot, ref catalog.Ref, wasLost bool) bool {
+	record, hasRecord := snap.Get(ref)
+	if !hasRecord {
+		return true
+	}
+	return !wasLost && recovery.HistoryOf(snap).IsRestored(record, catalog.TagDigest(record))
 }
 
 // resetLostTags resets the stale state of each tag that the registry has lost, unless a record delivers the tag again.
 // If the tag comes back, it then counts as a push. tags is the set of all tags that the registry lists.
-func (t *Table) resetLostTags(snap *catalog.Snapshot, repo string, tags map[string]bool, isStale func(Stored) bool) error {
+func (t *Table) resetLostTags(snap *catalog.Snapshot, repo string, tags map[string]bool, lostAt time.Time) error {
 	var gone []string
 	err := t.EachOf(repo, func(tag string, st Stored) bool {
 		record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
 		hasLiveRecord := ok && !catalog.Tombstone(record)
-		if !tags[tag] && isStale(st) && !hasLiveRecord {
+		if !tags[tag] && st.isStale(lostAt) && !hasLiveRecord {
 			gone = append(gone, repo+":"+tag)
 		}
 		return true
@@ -91,13 +107,13 @@ func (t *Table) resetLostTags(snap *catalog.Snapshot, repo string, tags map[stri
 		return err
 	}
 
-	// A state may have changed since it was read, so isStale is checked again. Only the revision and its epoch
-	// are kept.
-	return t.updateStored(gone, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
-		if st.BaseRevision == 0 {
-			return store.RefState{}, isStale(st)
+	return t.updateStored(gone, func(_ catalog.Ref, st Stored) (next store.RefState, write bool) {
+		// Only the revision and its epoch are kept. Without a revision, the state is removed.
+		if st.BaseRevision > 0 {
+			next = store.RefState{BaseRevision: st.BaseRevision, Epoch: st.Epoch, At: t.deps.Env.Now()}
 		}
-		return store.RefState{BaseRevision: st.BaseRevision, Epoch: st.Epoch, At: t.deps.Env.Now()}, isStale(st)
+		// The state may have changed since it was read, so check it again.
+		return next, st.isStale(lostAt)
 	})
 }
 

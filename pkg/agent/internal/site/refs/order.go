@@ -72,7 +72,8 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	pending := e.pending
 	oldItem := e.orderItem
 
-	// A ref is skipped only while it is pending, and demoted only for one revision.
+	// Two marks keep a ref out of the order. "Skipped" lasts only while the ref is pending, and "demoted" lasts
+	// only for one revision.
 	if pending == nil {
 		e.skipped = false
 	}
@@ -80,13 +81,11 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 		e.demotedRevision = 0
 	}
 
-	// Ahead means that only the content is being fetched, so the tag will not move yet.
-	overtakable := e.skipped || e.isDemoted() || pending.GetAhead() || isLeftAsIs(pending.GetState())
 	switch {
-	case pending == nil || overtakable || !catalog.IsRelease(ref.Tag):
+	case !e.belongsInOrder(ref):
 		e.orderItem = nil
 	case oldItem == nil || oldItem.Revision < pending.GetRevision():
-		e.orderItem = t.newOrderItem(ref)
+		e.orderItem = t.newOrderItem(ref) // the ref enters the order, or has a new record
 	}
 	if e.orderItem == oldItem {
 		return
@@ -104,6 +103,19 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	}
 }
 
+// belongsInOrder reports whether newer tags of the repository must wait for a ref, whose entry is e.
+func (e *entry) belongsInOrder(ref catalog.Ref) bool {
+	switch {
+	case e.pending == nil, e.skipped, e.isDemoted():
+		return false
+	case e.pending.GetAhead():
+		return false // only the content is being fetched, so the tag will not move yet
+	case isLeftAsIs(e.pending.GetState()):
+		return false // the tag differs from its record on purpose
+	}
+	return catalog.IsRelease(ref.Tag)
+}
+
 // newOrderItem returns the item for the current record of a ref, or nil if the tag has no record or is deleted. It
 // adds a tag that has moved to t.movedTags. The caller must hold t.mu.
 func (t *Table) newOrderItem(ref catalog.Ref) *orderItem {
@@ -114,7 +126,7 @@ func (t *Table) newOrderItem(ref catalog.Ref) *orderItem {
 
 	item := &orderItem{repository: ref.Repository, Age: catalog.AgeOf(wanted)}
 	// If the tag has pointed to other images before, the tags of those builds may have to be demoted.
-	if len(wanted.GetHistory()) > 0 {
+	if hasMoved(wanted) {
 		t.movedTags = append(t.movedTags, item)
 	}
 	return item
@@ -145,19 +157,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 			// embedded registries, which have no retention rules.
 			return
 		}
-
-		// e is in the order, so first is not nil, and belongs to the same repository.
-		first := t.firstAtOrAfter(ref.Repository)
-		since := e.pending.GetSince().AsTime()
-		_, wanted := t.deps.Desired.Record(ref)
-		_, oldest := t.deps.Desired.Record(first.ref())
-		order = reconcile.Order{
-			Behind:      first != e.orderItem || t.expectsOlder,
-			Urgent:      catalog.Urgent(wanted, t.deps.Env.Now()),
-			Pending:     t.deps.Env.Since(since),
-			Fresh:       !wasDelivered && t.isFresh(wanted, since),
-			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
-		}
+		order = t.placeInOrder(ref, e, wasDelivered)
 	})
 
 	if waits, maxWait := order.Waits(); waits {
@@ -168,6 +168,26 @@ func (t *Table) CheckOrder(ref catalog.Ref, wasDelivered bool) error {
 		}
 	}
 	return nil
+}
+
+// placeInOrder collects the facts that decide whether a ref waits for older tags. The ref must be in the order,
+// and e is its entry. The caller must hold t.mu.
+func (t *Table) placeInOrder(ref catalog.Ref, e *entry, wasDelivered bool) reconcile.Order {
+	_, wanted := t.deps.Desired.Record(ref)
+	since := e.pending.GetSince().AsTime()
+
+	// The ref is in the order, so first is not nil, and belongs to the same repository.
+	first := t.firstAtOrAfter(ref.Repository)
+	_, firstWanted := t.deps.Desired.Record(first.ref())
+	firstSince := t.entries[first.ref()].pending.GetSince().AsTime()
+
+	return reconcile.Order{
+		Behind:      first != e.orderItem || t.expectsOlder,
+		Urgent:      catalog.Urgent(wanted, t.deps.Env.Now()),
+		Pending:     t.deps.Env.Since(since),
+		Fresh:       !wasDelivered && t.isFresh(wanted, since),
+		OldestFresh: t.isFresh(firstWanted, firstSince),
+	}
 }
 
 // isFresh reports whether a record is a fresh push: a new image that was published while this site was
@@ -222,5 +242,9 @@ func (t *Table) AwaitsOlder(record *catalogv1.Record) bool {
 	defer t.mu.Unlock()
 
 	first := t.firstAtOrAfter(record.GetRepository())
-	return first != nil && first.repository == record.GetRepository() && first.Compare(catalog.AgeOf(record)) > 0
+	if first == nil || first.repository != record.GetRepository() {
+		return false
+	}
+	isOlder := first.Compare(catalog.AgeOf(record)) > 0
+	return isOlder
 }

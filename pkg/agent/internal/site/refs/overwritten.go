@@ -36,7 +36,10 @@ const maxUnnotified = 4
 // mayHaveOverwritten reports whether a push may have happened during the series. It allows for some
 // inaccuracy: the time of a push comes from the registry's clock, and Harbor reports only whole seconds.
 func (o *ownPuts) mayHaveOverwritten(p Push) bool {
-	return p.Digest != o.replaced && p.At.After(o.since.Add(-causes.MaxClockDifference))
+	if p.Digest == o.replaced {
+		return false // the site has seen this image before its first put
+	}
+	return p.At.After(o.since.Add(-causes.MaxClockDifference))
 }
 
 // notePut starts or continues the series of own puts of a tag. The tag points to observed, and is about to be
@@ -48,13 +51,17 @@ func (t *Table) notePut(ref catalog.Ref, st Stored, observed, next string) {
 
 	t.editNote(t.pushNotes, ref, func(e *entry) {
 		series := ownPuts{since: t.deps.Env.Now(), replaced: observed}
+		// The series continues if the tag is still as this site has left it.
 		if e.ownPuts != nil && st.IsOwn(observed) {
 			series = *e.ownPuts
 		}
 
 		// A failed put is repeated, so the digest may already be in the list.
 		digests := append(withoutDigest(series.unnotified, next), next)
-		series.unnotified = digests[max(0, len(digests)-maxUnnotified):]
+		if excess := len(digests) - maxUnnotified; excess > 0 {
+			digests = digests[excess:]
+		}
+		series.unnotified = digests
 		e.ownPuts = &series
 	})
 }
@@ -67,7 +74,7 @@ func (t *Table) TakeOwnPut(ref catalog.Ref, digest string) (isOwn bool) {
 	t.edit(ref, func(e *entry) {
 		isOwn = e.ownPuts != nil && slices.Contains(e.ownPuts.unnotified, digest)
 		if isOwn {
-			series := *e.ownPuts
+			series := *e.ownPuts // a copy, since readers may share the old value
 			series.unnotified = withoutDigest(series.unnotified, digest)
 			e.ownPuts = &series
 		}
@@ -89,14 +96,14 @@ func (t *Table) noteDelivered(wanted *catalogv1.Record, previous Stored) {
 			e.ownPuts = nil
 		}
 
-		// Forget a client's push once it is known to be published. That is so if its digest is the one that this
-		// site applied last (Base), or if the record lists the digest. A record lists only its last few digests, so
-		// a push that stayed noted would later look unpublished.
+		// Forget a client's push once it is published. A record lists only its last few digests, so a push that
+		// stayed noted would later look unpublished.
 		push := e.clientPush
 		if push == nil {
 			return
 		}
-		if push.Digest == previous.Base || push.IsIn(wanted) {
+		wasAppliedLast := push.Digest == previous.Base
+		if wasAppliedLast || push.IsIn(wanted) {
 			e.clientPush = nil
 		}
 	})
@@ -111,7 +118,8 @@ func (p Push) IsIn(rec *catalogv1.Record) bool {
 // PushDuringDelivery returns the last notified push that this site may have overwritten when it changed the
 // tag. It returns the zero value if there is none.
 func (t *Table) PushDuringDelivery(ref catalog.Ref, st Stored) Push {
-	// LastPush must be called first, because it also corrects the time of entry.clientPush.
+	// LastPush must be called first. If the clock was set back, it corrects the times of all noted pushes,
+	// including clientPush, the last push that was not a put of this site.
 	last := t.LastPush(ref)
 	e := t.get(ref)
 	if e.ownPuts != nil && e.clientPush != nil && e.ownPuts.mayHaveOverwritten(e.clientPush.Push) {

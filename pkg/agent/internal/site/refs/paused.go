@@ -18,22 +18,19 @@ import (
 // isPaused reports whether the delivery is paused. It returns false for a nil receiver.
 func (d *activeDelivery) isPaused() bool { return d != nil && d.paused.Load() }
 
-// shouldPauseAfter reports whether the delivery pauses, instead of ending, after an attempt that returned err. The
-// first matching case decides:
-//
-//   - The delivery has received no bytes, or only fetches content ahead of the tag: it ends.
-//   - A budget has stopped the link: it pauses.
-//   - It has paused before, and now waits for a permit: it pauses.
-//   - Otherwise it ends.
+// shouldPauseAfter reports whether the delivery pauses, instead of ending, after an attempt that returned err.
 func (d *activeDelivery) shouldPauseAfter(err error) bool {
-	_, isLinkStopped := transfer.StopOf(err)
-	if d.ahead || !d.hasAdvanced.Load() {
-		return false
+	if d.ahead {
+		return false // it only fetches content ahead of the tag
 	}
-	if isLinkStopped {
+	if !d.hasAdvanced.Load() {
+		return false // no bytes have arrived, so there is no work to lose
+	}
+	if _, isLinkStopped := transfer.StopOf(err); isLinkStopped {
 		return true
 	}
 
+	// A delivery that was paused stays paused while it waits for a new permit.
 	wasPaused := d.bytesLeftAtPause > 0
 	return wasPaused && WaitsFor(err, queue.Permit)
 }
@@ -49,6 +46,7 @@ func (d *activeDelivery) inherit(previous *activeDelivery) (resumes bool) {
 	d.bytesLeftAtPause = previous.bytesLeft.Load()
 	d.bytesLeft.Store(d.bytesLeftAtPause)
 	d.hasAdvanced.Store(true)
+	// RecordToResume returns the very record of the paused delivery, so the pointers are compared.
 	if previous.wanted != d.wanted {
 		return false
 	}
@@ -71,11 +69,7 @@ func (d *activeDelivery) setBytesLeft(n int64) {
 }
 
 // RecordToResume returns the record of a ref's paused delivery, if that delivery must be resumed although a
-// newer image is wanted in its place. It returns nil in these cases:
-//
-//   - The ref has no paused delivery.
-//   - The image is still wanted. Its delivery then continues with the usual attempt for the ref.
-//   - The tag is frozen or in shadow mode.
+// newer image is wanted in its place. Otherwise it returns nil.
 func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 	view := t.deps.Desired
 	delivery := t.get(ref).delivery
@@ -84,10 +78,11 @@ func (t *Table) RecordToResume(ref catalog.Ref) *catalogv1.Record {
 	}
 
 	record, wanted := view.Record(ref)
-	stillWanted := catalog.TagDigest(wanted) == delivery.image && view.Keeps(ref)
-	freeze, _ := view.Frozen(record)
-	if stillWanted || freeze != nil || view.Shadows(ref.Repository) {
-		return nil
+	if catalog.TagDigest(wanted) == delivery.image && view.Keeps(ref) {
+		return nil // the image is still wanted, so the usual attempt for the ref continues its delivery
+	}
+	if freeze, _ := view.Frozen(record); freeze != nil || view.Shadows(ref.Repository) {
+		return nil // the tag must not move during a freeze, or in shadow mode
 	}
 	return delivery.wanted
 }

@@ -110,12 +110,15 @@ func (t *Table) Counts() (byState map[string]int, unpublished []*treev1.PendingR
 
 	byState = maps.Clone(t.pending.counts)
 	for _, e := range t.unpublished {
-		if p := e.reported(); p != e.pending {
-			// The ref is reported as unpublished, so it no longer counts in its pending state.
-			byState[countedState(e.pending)]--
-			byState[Unpublished]++
-			unpublished = append(unpublished, p)
+		report := e.reported()
+		if report == e.pending {
+			continue // the unpublished change is not what the site reports
 		}
+
+		// The ref is reported as unpublished, so it no longer counts in its pending state.
+		byState[countedState(e.pending)]--
+		byState[Unpublished]++
+		unpublished = append(unpublished, report)
 	}
 
 	return byState, unpublished

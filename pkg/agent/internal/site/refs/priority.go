@@ -45,7 +45,7 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 		return transfer.Rank{Priority: priority, Left: bytesLeft, ClientWaits: true}
 	case e.delivery.goesFirst():
 		// Its bytes count half, so that it goes before other builds of the same size. If all of them shared
-		// the link, none might arrive.
+		// the link, none might arrive. It keeps at least the class with which it began.
 		return transfer.Rank{
 			Priority: max(priority, e.delivery.priority),
 			Left:     (e.delivery.bytesLeft.Load() + 1) / 2,
@@ -60,9 +60,11 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 // GoesFirst reports whether the delivery of a ref goes before other builds of the same size.
 func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).delivery.goesFirst() }
 
-// goesFirst reports whether the delivery is preferred on the link: it continues although a newer image is
-// wanted in its place, or it is the push of its repository with the fewest bytes left. It returns false for a
-// nil receiver.
+// goesFirst reports whether the delivery is preferred on the link. It returns false for a nil receiver. Two kinds
+// of delivery are preferred:
+//
+//   - A replaced one, which is allowed to finish although a newer image is wanted in its place.
+//   - The front runner, which has the fewest bytes left among the pushes to its repository.
 func (d *activeDelivery) goesFirst() bool {
 	if d == nil {
 		return false
@@ -71,18 +73,22 @@ func (d *activeDelivery) goesFirst() bool {
 }
 
 // BasePriority returns the priority class that a record has at every site. Table.Priority may raise it for one
-// site.
+// site. From the lowest to the highest, the classes are backlog, push, rollout and urgent.
 func BasePriority(record *catalogv1.Record, now time.Time) transferv1.Priority {
-	// record.Releases are the tag's staged and promoted images. A finished rollback leaves none, so it also
-	// counts if a rollout has made the last change.
-	hasRollout := func(release *catalogv1.Release) bool { return release.GetRollout() != "" }
-	byRollout := desired.ChangedBy(record) != "" || slices.ContainsFunc(record.GetReleases(), hasRollout)
-
 	switch {
 	case catalog.Urgent(record, now):
 		return transferv1.Priority_PRIORITY_URGENT
-	case byRollout && now.Sub(record.GetPublishedAt().AsTime()) < recentRollout:
+	case isPartOfRollout(record) && now.Sub(record.GetPublishedAt().AsTime()) < recentRollout:
 		return transferv1.Priority_PRIORITY_ROLLOUT
 	}
 	return transferv1.Priority_PRIORITY_BACKLOG
+}
+
+// isPartOfRollout reports whether one of a tag's releases, its staged and promoted images, belongs to a rollout.
+// A finished rollback leaves no releases, so it also counts if a rollout has made the last change.
+func isPartOfRollout(record *catalogv1.Record) bool {
+	if lastChangedBy := desired.ChangedBy(record); lastChangedBy != "" {
+		return true
+	}
+	return slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
 }

@@ -72,7 +72,9 @@ func (t *Table) Begin(ref catalog.Ref, revision uint64, observed string) {
 	}
 
 	t.apply(ref, toDelivering, func(p *treev1.PendingRef) {
-		if p.Attempts == 0 && p.State != Delivering {
+		hasFailed := p.Attempts > 0
+		isRunningAlready := p.State == Delivering
+		if !hasFailed && !isRunningAlready {
 			p.Reason = ""
 			p.Trouble = nil
 		}
@@ -159,8 +161,9 @@ func (t *Table) Fail(ref catalog.Ref, failure Failure) {
 	}
 
 	noRoom := errors.As(failure.Err, new(*causes.NoRoomError))
+	// A failure that concerns only this ref waits for queue.Recovery. The map waits has the change of state for
+	// each event that a ref can wait for.
 	event := cmp.Or(failure.For, queue.Recovery)
-	// waits has the change of state for each event that a ref can wait for.
 	t.apply(ref, waits[event], func(p *treev1.PendingRef) {
 		describe(p)
 		p.Refused = noRoom || errors.As(failure.Err, new(*registry.Error))
@@ -205,25 +208,18 @@ func (t *Table) Leave(ref catalog.Ref, revision uint64, diff Difference) {
 	})
 }
 
-// Done notes that the tag of a ref matches the record with the given revision. Usually the ref is then synced.
-// There are four exceptions:
-//
-//   - It stays pending while content for a later wave is missing.
-//   - It stays pending while the registry does not serve the image.
-//   - It becomes Held while the group waits for the newest release.
-//   - It becomes Accepted while foreign layers (layers with URLs outside the registry) are missing.
+// Done notes that the tag of a ref matches the record with the given revision. The ref is then synced, unless
+// something besides the tag is still missing.
 func (t *Table) Done(ref catalog.Ref, revision uint64) {
 	record, wanted := t.deps.Desired.Record(ref)
-	// Releases are the tag's staged and promoted images. Optional means that the record has expired.
-	isStaged := len(record.GetReleases()) > 0 && !catalog.Optional(record) && t.deps.Desired.Keeps(ref)
+	isStaged := t.hasReleasesToHold(ref, record)
+	digest := catalog.TagDigest(wanted)
+	isCurrent := record.GetRevision() == revision
 
-	// Content for a later wave is missing: the ref stays pending.
+	// Content for a later wave of a rollout is missing: the ref stays pending.
 	if isStaged && !t.HasAhead(record) {
 		return
 	}
-
-	digest := catalog.TagDigest(wanted)
-	isCurrent := record.GetRevision() == revision
 
 	// The registry does not serve the image: the ref stays pending.
 	if digest != "" && t.Unserved(ref) == digest {
@@ -242,13 +238,24 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		return
 	}
 
-	// The ref is synced, unless foreign layers are missing.
 	t.Dismiss(ref, revision)
+
+	// Foreign layers, which have URLs outside the registry, are missing: the ref becomes Accepted until a retry.
 	missing := t.get(ref).missingLayers
 	if missing != nil && missing.digest == digest && isCurrent {
 		t.Leave(ref, revision, missing.difference())
 		t.deps.Queue.Later(queue.KeyOf(ref), LayersRetry)
 	}
+}
+
+// hasReleasesToHold reports whether a record has releases (staged or promoted images) that this site needs. It
+// needs none if the record has expired, or if the group does not keep the tag.
+func (t *Table) hasReleasesToHold(ref catalog.Ref, record *catalogv1.Record) bool {
+	if len(record.GetReleases()) == 0 {
+		return false
+	}
+	hasExpired := catalog.Optional(record)
+	return !hasExpired && t.deps.Desired.Keeps(ref)
 }
 
 // Dismiss makes a ref synced, because this site has nothing to do for the given revision. The ref stays

@@ -91,6 +91,9 @@ type notedPush struct {
 	notifiedAt time.Time
 }
 
+// age returns how long ago the notification arrived. It uses the monotonic clock, which is never set back.
+func (p *notedPush) age() time.Duration { return time.Since(p.notifiedAt) }
+
 // correctPushTimes corrects the times of an entry's pushes if the clock was set back after they were noted.
 // With a time in the future, a push would hide later pushes, and would seem newer than later deliveries.
 func (t *Table) correctPushTimes(e *entry) {
@@ -105,10 +108,9 @@ func (t *Table) withCorrectedTime(p *notedPush) *notedPush {
 		return nil
 	}
 
-	// The notification arrived at the current time of day minus its age. The age comes from the monotonic clock,
-	// which is never set back. Round(0) strips the monotonic reading, so that times of day are compared. The two
-	// clocks are never read at the same instant, so allow a second of difference.
-	arrivedAt := t.deps.Env.Now().Round(0).Add(-time.Since(p.notifiedAt))
+	now := t.deps.Env.Now().Round(0) // strips the monotonic reading, so that times of day are compared
+	arrivedAt := now.Add(-p.age())
+	// The two clocks are never read at the same instant, so allow a second of difference.
 	if p.At.Sub(arrivedAt) <= time.Second {
 		return p
 	}
@@ -131,8 +133,11 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 		}
 		e.lastNotified = &notedPush{p, time.Now()}
 
-		isLatest := e.clientPush == nil || !p.At.Before(e.clientPush.At)
-		if isLatest && !p.ByAgent {
+		if p.ByAgent {
+			return
+		}
+		// Unlike for lastPush, the later notification wins if two pushes have the same time.
+		if e.clientPush == nil || !p.At.Before(e.clientPush.At) {
 			e.clientPush = &notedPush{p, time.Now()}
 		}
 	})
@@ -142,8 +147,11 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 // since. It uses only this agent's clock, and not that of the registry.
 func (t *Table) NotifiedSince(ref catalog.Ref, digest string, since time.Time) bool {
 	p := t.get(ref).lastNotified
-	// The last comparison is of two ages: the notification must be younger than the time since.
-	return p != nil && p.Digest == digest && time.Since(p.notifiedAt) < t.deps.Env.Now().Sub(since)
+	if p == nil || p.Digest != digest {
+		return false
+	}
+	// notifiedAt is from the monotonic clock, and since is a time of day. So compare their ages.
+	return p.age() < t.deps.Env.Now().Sub(since)
 }
 
 // ownPutNotificationWindow is how long after the start of a delivery a notification can be attributed to the
@@ -163,10 +171,12 @@ func (t *Table) HasJustPut(ref catalog.Ref, digest string) bool {
 		return false
 	}
 
-	age := t.deps.Env.Since(st.At)
+	deliveryAge := t.deps.Env.Since(st.At)
+	if deliveryAge < 0 || deliveryAge >= ownPutNotificationWindow {
+		return false
+	}
 	last := t.get(ref).lastNotified
-	noNotificationSince := last == nil || time.Since(last.notifiedAt) > age
-	return noNotificationSince && age >= 0 && age < ownPutNotificationWindow
+	return last == nil || last.age() > deliveryAge
 }
 
 // LastPush returns the last notified push to a ref, or the zero value if none is known.
@@ -175,6 +185,7 @@ func (t *Table) LastPush(ref catalog.Ref) (last Push) {
 		return Push{}
 	}
 
+	// The note may have been dropped since the check above, so check again under the lock.
 	t.edit(ref, func(e *entry) {
 		t.correctPushTimes(e)
 		if e.lastPush != nil {

@@ -35,9 +35,10 @@ func (t *Table) editEffort(ref catalog.Ref, change func(*effort)) {
 		}
 
 		change(&next)
-		e.effort = &next
-		if next.bytesBySite == nil && next.relistedAt.IsZero() {
+		if isEmpty := next.bytesBySite == nil && next.relistedAt.IsZero(); isEmpty {
 			e.effort = nil
+		} else {
+			e.effort = &next
 		}
 	})
 }
@@ -46,18 +47,18 @@ func (t *Table) editEffort(ref catalog.Ref, change func(*effort)) {
 // bytes that deltas have saved. If the digest differs from that of the last call, the counts start at zero.
 func (t *Table) AddReceived(ref catalog.Ref, digest string, bytesBySite map[string]int64, saved int64) {
 	t.editEffort(ref, func(e *effort) {
-		// Copies of the effort share the old map, so it must not be modified.
-		sum := map[string]int64{}
-		if e.digest == digest {
-			maps.Copy(sum, e.bytesBySite)
-		} else {
+		if e.digest != digest {
+			e.digest = digest
+			e.bytesBySite = nil
 			e.bytesSaved = 0
 		}
 
+		// Copies of the effort share the old map, so it must not be modified.
+		sum := map[string]int64{}
+		maps.Copy(sum, e.bytesBySite)
 		for site, n := range bytesBySite {
 			sum[site] += n
 		}
-		e.digest = digest
 		e.bytesBySite = sum
 		e.bytesSaved += saved
 	})
@@ -66,20 +67,21 @@ func (t *Table) AddReceived(ref catalog.Ref, digest string, bytesBySite map[stri
 // takeReceipt returns the receipt of the finished delivery of a digest, and resets the byte counts. It returns
 // nil if no delivery of that digest was counted.
 func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
-	e := t.get(ref).effort
-	if e == nil || e.digest != digest {
+	counted := t.get(ref).effort
+	if counted == nil || counted.digest != digest {
 		return nil
 	}
 
+	// editEffort changes a copy, so counted keeps its values.
 	t.editEffort(ref, func(e *effort) {
 		e.digest = ""
 		e.bytesBySite = nil
 	})
 
-	receipt := &store.Receipt{Digest: digest, At: t.deps.Env.Now().UTC(), Saved: e.bytesSaved}
-	sentNothing := func(site string) bool { return e.bytesBySite[site] == 0 }
-	receipt.Sources = slices.DeleteFunc(SendersBySize(e.bytesBySite), sentNothing)
-	for _, n := range e.bytesBySite {
+	receipt := &store.Receipt{Digest: digest, At: t.deps.Env.Now().UTC(), Saved: counted.bytesSaved}
+	sentNothing := func(site string) bool { return counted.bytesBySite[site] == 0 }
+	receipt.Sources = slices.DeleteFunc(SendersBySize(counted.bytesBySite), sentNothing)
+	for _, n := range counted.bytesBySite {
 		receipt.Bytes += n
 	}
 	return receipt

@@ -34,7 +34,8 @@ type unserved struct {
 // reason.
 func (t *Table) SetUnserved(ref catalog.Ref, revision uint64, digest string, refusal error) error {
 	old := t.get(ref).unserved
-	if old == nil || old.digest != digest || old.revision != revision {
+	isStored := old != nil && old.digest == digest && old.revision == revision
+	if !isStored {
 		value := fmt.Appendf(nil, "%d %s", revision, digest)
 		if err := t.deps.Store.PutValue(unservedKeyPrefix+ref.String(), value); err != nil {
 			return err
@@ -100,11 +101,13 @@ func (t *Table) loadUnserved() error {
 	delay := queue.RefusalPause
 	for id, value := range stored {
 		note := new(unserved)
-		if _, err := fmt.Sscan(string(value), &note.revision, &note.digest); err == nil {
-			t.noteUnserved(parseRef(id), note)
-			t.deps.Queue.Later(queue.KeyOf(parseRef(id)), delay)
-			delay += queue.RefusalPause
+		if _, parseErr := fmt.Sscan(string(value), &note.revision, &note.digest); parseErr != nil {
+			continue
 		}
+		ref := parseRef(id)
+		t.noteUnserved(ref, note)
+		t.deps.Queue.Later(queue.KeyOf(ref), delay)
+		delay += queue.RefusalPause
 	}
 	return err
 }
@@ -113,7 +116,8 @@ func (t *Table) loadUnserved() error {
 // refusal does not count as a failure.
 func (t *Table) refusedState(ref catalog.Ref, onlyWaits bool) string {
 	record, wanted := t.deps.Desired.Record(ref)
-	waitsForWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.HeldByWave
+	lacksNewestRelease := desired.HeldReason(record, wanted) != nil
+	waitsForWave := lacksNewestRelease && causes.Held(record).GetCause() == cause.HeldByWave
 
 	// The wave's rollout may bring the image that replaces the refused one, so the ref has not failed.
 	if waitsForWave {
@@ -136,9 +140,11 @@ func (t *Table) Refuse(ref catalog.Ref, failure Failure, onlyWaits bool) {
 	state := t.refusedState(ref, onlyWaits)
 
 	// Report the digest that this site has delivered last. If that can't be read, the report keeps its digest.
-	st, err := t.Stored(ref)
+	st, readErr := t.Stored(ref)
+
+	// The ref is skipped, so newer tags of the repository do not wait for it.
 	t.apply(ref, transition{from: isPending, to: state, skipped: true}, func(p *treev1.PendingRef) {
-		if err == nil {
+		if readErr == nil {
 			p.Digest = st.Base
 		}
 		p.Reason = failure.Cause.GetSummary()

@@ -87,17 +87,34 @@ func (t *Table) RunDelivery(
 	})
 
 	// If the record changed before the delivery was registered, that change found no delivery to end. So check
-	// the record again: it may be newer, have expired (Optional), or no longer be kept. Only a resumed
-	// delivery may continue with an outdated record.
-	record, _ := t.deps.Desired.Catalog().Get(ref)
-	outdated := record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref)
-	err := causes.ErrChanged
-	if resumes || !outdated {
-		delivery.replaced.Store(outdated)
+	// the record again. Only a resumed delivery may continue with an outdated record.
+	var err error
+	if isOutdated := t.isOutdated(wanted); isOutdated && !resumes {
+		err = causes.ErrChanged
+	} else {
+		delivery.replaced.Store(isOutdated)
 		err = deliver(ctx)
 	}
+	t.pauseOrRemove(ctx, ref, delivery, err)
 
-	// A paused delivery stays in the table. Any other is removed.
+	if errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted) {
+		return causes.ErrChanged
+	}
+	return err
+}
+
+// isOutdated reports whether the catalog has a newer record than wanted, the record has expired, or the group no
+// longer keeps the tag.
+func (t *Table) isOutdated(wanted *catalogv1.Record) bool {
+	ref := catalog.RefOf(wanted)
+	record, _ := t.deps.Desired.Catalog().Get(ref)
+	hasExpired := catalog.Optional(record)
+	return record.GetRevision() > wanted.GetRevision() || hasExpired || !t.deps.Desired.Keeps(ref)
+}
+
+// pauseOrRemove ends an attempt that has returned err. A delivery that pauses stays in the table, and any other
+// is removed. ctx is the context of the delivery.
+func (t *Table) pauseOrRemove(ctx context.Context, ref catalog.Ref, delivery *activeDelivery, err error) {
 	t.edit(ref, func(e *entry) {
 		delivery.paused.Store(ctx.Err() == nil && delivery.shouldPauseAfter(err))
 		if e.delivery == delivery && !delivery.paused.Load() {
@@ -109,11 +126,6 @@ func (t *Table) RunDelivery(
 	if delivery.replaced.Load() && !delivery.paused.Load() {
 		t.deps.Queue.Add(queue.KeyOf(ref))
 	}
-
-	if !errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted) {
-		return err
-	}
-	return causes.ErrChanged
 }
 
 // WhilePutting calls put, which writes the tag of a ref. Meanwhile, Supersede and Interrupt do not cancel the
@@ -215,7 +227,8 @@ func (t *Table) ReviewKept(ref catalog.Ref) {
 	// Only a tag that newer tags have displaced may continue. That excludes signatures and pins, for which
 	// IsRelease is false, and the tags that subscribe.tags does not select.
 	record, _ := view.Record(ref)
-	if record == nil || !catalog.IsRelease(ref.Tag) || !view.IsSelectedAt(t.deps.Group, ref) {
+	wasDisplaced := record != nil && catalog.IsRelease(ref.Tag) && view.IsSelectedAt(t.deps.Group, ref)
+	if !wasDisplaced {
 		t.CancelDelivery(ref)
 		return
 	}
@@ -275,14 +288,25 @@ func (t *Table) updateFrontRunner(ref catalog.Ref, delivery *activeDelivery) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	delivery.isFrontRunner.Store(t.leadsCompetitors(ref, delivery))
+}
+
+// leadsCompetitors reports whether a delivery has competitors, and none of them wins over it. The caller must
+// hold t.mu.
+func (t *Table) leadsCompetitors(ref catalog.Ref, delivery *activeDelivery) bool {
+	hasEnded := t.deliveries[ref] != delivery
+	if hasEnded || t.entries[ref].isDemoted() {
+		return false
+	}
+
 	others := t.competitors(ref, delivery)
-	isFrontRunner := len(others) > 0 && t.deliveries[ref] == delivery && !t.entries[ref].isDemoted()
 	for otherRef, other := range others {
-		if other.winsOver(delivery) && other.priority == delivery.priority && !t.entries[otherRef].isDemoted() {
-			isFrontRunner = false
+		takesPart := other.priority == delivery.priority && !t.entries[otherRef].isDemoted()
+		if takesPart && other.winsOver(delivery) {
+			return false
 		}
 	}
-	delivery.isFrontRunner.Store(isFrontRunner)
+	return len(others) > 0
 }
 
 // winsOver reports whether d has fewer bytes left than other, or as many and a newer image.
@@ -316,7 +340,8 @@ func (t *Table) competitors(ref catalog.Ref, delivery *activeDelivery) map[catal
 func (t *Table) hasDeliveredNewer(older *catalogv1.Record) bool {
 	view := t.deps.Desired
 	for record := range view.Catalog().Repository(older.GetRepository()) {
-		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, older) >= 0 {
+		isNewerRelease := catalog.IsRelease(record.GetTag()) && catalog.CompareAge(record, older) < 0
+		if !isNewerRelease {
 			continue
 		}
 

@@ -40,7 +40,10 @@ func (s ShortageError) IsFresh() bool { return time.Since(s.refusedAt) < time.Se
 
 // blocks reports whether the registry would also refuse another ref that needs the given number of bytes.
 func (s ShortageError) blocks(ref catalog.Ref, bytes int64) bool {
-	return time.Since(s.refusedAt) < shortageTimeout && ref != s.Ref && bytes >= s.Bytes
+	if time.Since(s.refusedAt) >= shortageTimeout {
+		return false // this includes the zero value
+	}
+	return ref != s.Ref && bytes >= s.Bytes
 }
 
 // NoteShortage notes that a project of the registry had no space for a ref. An empty project stands for the
@@ -49,21 +52,27 @@ func (s ShortageError) blocks(ref catalog.Ref, bytes int64) bool {
 func (t *Table) NoteShortage(project string, shortage ShortageError) {
 	t.apply(shortage.Ref, keepState, func(p *treev1.PendingRef) {
 		p.Refused = true
-		shortage.refusedAt = time.Now()
-
-		previous := t.shortages[project]
-		if previous.blocks(shortage.Ref, shortage.Bytes) {
-			return
-		}
-
-		t.shortages[project] = shortage
-
-		// If the new shortage is larger, one of the waiting refs may now need the least space. So wake the
-		// waiting refs.
-		if previous.Err != nil && shortage.Bytes > previous.Bytes {
-			t.deps.Queue.Wake(queue.Space)
-		}
+		t.keepSmallestShortage(project, shortage) // apply holds t.mu
 	})
+}
+
+// keepSmallestShortage makes shortage that of a project, unless another ref that needs no more space was
+// recently refused there. The caller must hold t.mu.
+func (t *Table) keepSmallestShortage(project string, shortage ShortageError) {
+	shortage.refusedAt = time.Now()
+
+	previous := t.shortages[project]
+	if previous.blocks(shortage.Ref, shortage.Bytes) {
+		return
+	}
+	t.shortages[project] = shortage
+
+	// The new shortage is larger if it is of the same ref, or if the previous one has timed out. One of the
+	// waiting refs may then need the least space, so wake them.
+	hadShortage := previous.Err != nil
+	if hadShortage && shortage.Bytes > previous.Bytes {
+		t.deps.Queue.Wake(queue.Space)
+	}
 }
 
 // ShortageFor returns the shortage, in the whole registry or in the given project, that blocks a ref which

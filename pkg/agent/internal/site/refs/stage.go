@@ -107,6 +107,7 @@ func (t *Table) stageWithinDepth(snap *catalog.Snapshot, repo, digest string, de
 		undoable = undoable || stage == Undoable
 
 		// If the image is a signature, it is held as long as the image that it signs.
+		// The record has held images only if its tag is that of a signature.
 		if catalog.TagDigest(record) == digest && depth > 0 {
 			held, err := t.heldImagesWithinDepth(snap, record, depth-1)
 			if err != nil {
@@ -197,16 +198,14 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 			return Staged, nil // this registry has deleted the tag, but the record must not expire
 		}
 
-		// The image is staged in two cases: the tag does not point to it yet, or a rollout or a freeze may still
-		// move the tag. st.Base is the digest that this site has delivered last. A record has releases if it has
-		// staged or promoted images.
-		st, err := t.Stored(ref)
-		pending := t.Pending(ref)
-		isDeliveredAgain := pending != nil && !isLeftAsIs(pending.GetState()) && pending.GetDigest() != digest
-		waitsForTag := st.Base != digest || isDeliveredAgain
-		tagMayMove := isFrozenImage || len(record.GetReleases()) > 0
-		if err != nil || tagMayMove || waitsForTag {
+		waitsForTag, err := t.waitsForTag(ref, digest)
+		if err != nil || waitsForTag {
 			return Staged, err
+		}
+
+		// A record's releases are its staged and promoted images.
+		if isFrozenImage || len(record.GetReleases()) > 0 {
+			return Staged, nil // the end of a freeze, or a rollout, may still move the tag
 		}
 	}
 
@@ -223,6 +222,24 @@ func (t *Table) stageByRecord(snap *catalog.Snapshot, record *catalogv1.Record, 
 		return Expired, nil
 	}
 	return Wanted, nil
+}
+
+// waitsForTag reports whether this site has yet to make the tag of a ref point to an image.
+func (t *Table) waitsForTag(ref catalog.Ref, digest string) (bool, error) {
+	st, err := t.Stored(ref)
+	if err != nil {
+		return false, err
+	}
+	if st.Base != digest {
+		return true, nil // the site has last delivered another image, or none
+	}
+
+	// The image was delivered. It waits again if the tag has changed since, and the site is about to repair that.
+	pending := t.Pending(ref)
+	if pending == nil || isLeftAsIs(pending.GetState()) {
+		return false, nil
+	}
+	return pending.GetDigest() != digest, nil
 }
 
 // stageIfNotKept returns the stage that a record gives to an image that the group does not keep. The stage is
@@ -268,7 +285,10 @@ func (t *Table) BelongsPrivate(s Stage) bool {
 	if s == InUse || !view.MayHoldPrivately() {
 		return false
 	}
-	return view.StagesPrivately() || s != Staged
+	if s == Staged {
+		return view.StagesPrivately()
+	}
+	return true
 }
 
 // MustStayPrivate reports whether an image must stay out of its own repository for now, even if fanout's
@@ -283,14 +303,13 @@ func (t *Table) MustStayPrivate(repo, digest string) (bool, error) {
 	snap := view.Catalog()
 	for _, record := range view.RecordsOfImage(snap, repo, digest) {
 		st, err := t.Stored(catalog.RefOf(record))
-		freeze, _ := view.Frozen(record)
 		if err != nil {
 			return false, err
 		}
 		if st.Base == digest {
 			return false, nil // a tag already points to the image
 		}
-		if freeze == nil && view.IsReleased(record, digest) {
+		if freeze, _ := view.Frozen(record); freeze == nil && view.IsReleased(record, digest) {
 			// The image is released to this group, and no freeze delays it.
 			return false, nil
 		}

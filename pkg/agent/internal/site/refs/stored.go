@@ -187,9 +187,10 @@ func (t *Table) Intend(wanted *catalogv1.Record, observed string) error {
 		return err
 	}
 
+	// The put may overwrite a push whose notification arrives only later. notePut lets the site detect that.
 	t.notePut(ref, st, observed, wanted.GetTarget().GetDigest())
 
-	st = st.InEpochOf(snap)
+	st = st.InEpochOf(snap) // clears the revisions that a restore of the catalog has made invalid
 	if st.Existing {
 		st.Base = observed
 		st.Existing = false // the digest of the old tag is known now
@@ -226,9 +227,13 @@ func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 	st := store.RefState{At: since}
 	st.Epoch, st.BaseRevision = epochAndRevision(snap, wanted)
 	if digest := catalog.TagDigest(wanted); digest != "" {
-		st.Receipt = receiptToKeep(previous.Receipt, t.takeReceipt(ref, digest), digest)
+		// The tag exists. Store how its image has arrived (the receipt), and where a rollback can return it.
+		receipt := t.takeReceipt(ref, digest)
+		st.Receipt = receiptToKeep(previous.Receipt, receipt, digest)
+
 		record, _ := snap.Get(ref)
-		st.Earlier = previous.earlierAfter(digest, len(record.GetReleases()) > 0)
+		hasReleases := len(record.GetReleases()) > 0
+		st.Earlier = previous.earlierAfter(digest, hasReleases)
 	}
 	if err := t.setBase(wanted, st); err != nil {
 		return err
@@ -258,6 +263,7 @@ func (t *Table) MarkReturned(wanted *catalogv1.Record, since time.Time) error {
 // forgets that another member delivers it (delegation), and that its digest was unexplained (dispute).
 func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 	st.Base = catalog.TagDigest(wanted)
+	// Of an image with several platforms, the site has only those to which it subscribes now.
 	if st.Base != "" && desired.IsIndex(wanted.GetTarget()) {
 		st.Platforms = t.deps.Desired.Platforms.String()
 	}
@@ -321,9 +327,15 @@ func (st Stored) HasPlatforms(wanted *catalogv1.Record, subscribed registry.Plat
 	if st.Platforms == "" || st.Base != wanted.GetTarget().GetDigest() {
 		return true // all platforms were delivered, or the state describes another image
 	}
+	if subscribed.All() {
+		return false // only some platforms were delivered
+	}
 
 	delivered := strings.Fields(st.Platforms)
-	isMissing := func(platform string) bool { return !slices.Contains(delivered, platform) }
-	// Only some platforms were delivered, so they can't satisfy a subscription to all platforms.
-	return !subscribed.All() && !slices.ContainsFunc(strings.Fields(subscribed.String()), isMissing)
+	for platform := range strings.FieldsSeq(subscribed.String()) {
+		if !slices.Contains(delivered, platform) {
+			return false
+		}
+	}
+	return true
 }

@@ -288,7 +288,9 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	change(current)
 
 	// Reset the fields that have no meaning in the new state.
-	current.lacksDiskRoom = current.lacksDiskRoom && current.pending.GetRefused()
+	if !current.pending.GetRefused() {
+		current.lacksDiskRoom = false
+	}
 	if current.pending == nil {
 		current.lastPullAt = time.Time{}
 	}
@@ -297,29 +299,40 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 		return
 	}
 
-	updateIndex(t.entries, ref, current, *current != entry{})
+	isEmpty := *current == entry{}
+	updateIndex(t.entries, ref, current, !isEmpty)
 	updateIndex(t.unpublished, ref, current, current.unpublished != nil)
 	updateIndex(t.awaited, ref, current, !current.lastPullAt.IsZero())
 	updateIndex(t.deliveries, ref, current.delivery, current.delivery != nil)
 
-	// Wake a ref that has become synced. The worker of another ref may have delivered it while it was waiting
-	// in the queue.
-	if before.pending != nil && current.pending == nil {
-		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
-	}
-	t.wakeCharts(ref)
-	if before.pending.GetRefused() && !current.pending.GetRefused() {
-		t.endShortage(ref)
-	}
+	t.wakeWaiting(ref, before.pending, current.pending)
 
+	// Reports are replaced and never modified, so a changed report has another pointer.
 	if current.pending != before.pending || current.unpublished != before.unpublished {
 		t.pending.replace(ref, before.pending, current.pending)
 		t.deps.Report.Set()
 	}
 
-	// Most efforts end with their delivery. Free the place of such an effort in the cache.
+	// The note with the byte counts usually ends with its delivery. Free its place in the cache.
 	if current.effort == nil && before.effort != nil {
 		t.effortNotes.Remove(ref)
+	}
+}
+
+// wakeWaiting queues the refs whose wait may have ended because the report of a ref has changed from before to
+// after. A nil report means that the ref is synced. The caller must hold t.mu.
+func (t *Table) wakeWaiting(ref catalog.Ref, before, after *treev1.PendingRef) {
+	// The ref itself may be waiting in the queue, while the worker of another ref has delivered it.
+	if before != nil && after == nil {
+		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
+	}
+
+	// Helm charts wait for the images that were pushed before them.
+	t.wakeCharts(ref)
+
+	// While the registry has no space for a ref, larger refs wait for it.
+	if before.GetRefused() && !after.GetRefused() {
+		t.endShortage(ref)
 	}
 }
 

@@ -75,33 +75,44 @@ func (t *Table) BeginPublish(ref catalog.Ref, change Change) {
 	}
 
 	t.edit(ref, func(e *entry) {
-		previous := e.unpublished
-		isSameChange := previous != nil && previous.GetDigest() == change.Digest &&
-			previous.GetReferrers() == change.Referrers && previous.GetUnread() == change.Unread
-
-		switch {
-		case isSameChange:
-			e.unpublished = previous.with(func(p *treev1.PendingRef) {
+		if e.unpublished.describes(change) {
+			e.unpublished = e.unpublished.with(func(p *treev1.PendingRef) {
 				p.Revision = change.Revision
 				p.NextAttempt = nil
 			})
-		case previous != nil || len(t.unpublished) < maxNotes:
-			e.unpublished = &unpublished{
-				begunAt: now,
-				PendingRef: &treev1.PendingRef{
-					Repository: ref.Repository,
-					Tag:        ref.Tag,
-					State:      Unpublished,
-					Revision:   change.Revision,
-					Digest:     change.Digest,
-					Referrers:  change.Referrers,
-					Unread:     change.Unread,
-					Since:      timestamppb.New(change.At),
-				},
-			}
-			e.unpublished.Reason, e.unpublished.ReasonSentence = sentence.Fields(change.reason())
+			return
 		}
+
+		isFurtherRef := e.unpublished == nil
+		if isFurtherRef && len(t.unpublished) >= maxNotes {
+			return
+		}
+		e.unpublished = &unpublished{PendingRef: change.report(ref), begunAt: now}
 	})
+}
+
+// describes reports whether u is the report of the given change. It returns false for a nil receiver.
+func (u *unpublished) describes(c Change) bool {
+	if u == nil {
+		return false
+	}
+	return u.GetDigest() == c.Digest && u.GetReferrers() == c.Referrers && u.GetUnread() == c.Unread
+}
+
+// report returns the first report of a change of ref.
+func (c Change) report(ref catalog.Ref) *treev1.PendingRef {
+	p := &treev1.PendingRef{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		State:      Unpublished,
+		Revision:   c.Revision,
+		Digest:     c.Digest,
+		Referrers:  c.Referrers,
+		Unread:     c.Unread,
+		Since:      timestamppb.New(c.At),
+	}
+	p.Reason, p.ReasonSentence = sentence.Fields(c.reason())
+	return p
 }
 
 // EndPublish notes that the tag of a ref has no unpublished change. digest is the digest that the tag should
@@ -139,6 +150,7 @@ func (t *Table) Unpublished(ref catalog.Ref) *treev1.PendingRef {
 // NextWork returns the report of the work that this site has to do first for a ref. That is an unpublished
 // push or deletion if there is one, and otherwise the pending delivery. It returns nil if no work is known.
 func (t *Table) NextWork(ref catalog.Ref) *treev1.PendingRef {
+	// New referrers don't change the tag, and a tag that could not be read may not have changed.
 	if p := t.Unpublished(ref); p != nil && !p.GetReferrers() && !p.GetUnread() {
 		return p
 	}

@@ -55,37 +55,43 @@ func (t *Table) Await(ref catalog.Ref, wait *Wait) {
 		return
 	}
 
-	tr := waits[wait.For]
-	t.apply(ref, tr, func(p *treev1.PendingRef) {
-		// A permit is the queue's permission to fetch content. After a wait for it, the same attempt
-		// continues. So an existing reason stays.
-		if wait.For == queue.Permit {
-			if p.Reason == "" {
-				p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
-			}
-			return
-		}
+	// The map waits has the change of state for each event that a ref can wait for.
+	stateChange := waits[wait.For]
+	t.apply(ref, stateChange, func(p *treev1.PendingRef) { wait.describeIn(p, stateChange) })
+}
 
-		p.Revision = cmp.Or(wait.Revision, p.Revision)
-		p.Trouble = wait.Cause
-		p.NextAttempt = nil
-		p.Reason, p.ReasonSentence = sentence.Fields(wait.Reason)
+// describeIn writes the wait into the report of a ref whose state changes as given.
+func (w *Wait) describeIn(p *treev1.PendingRef, stateChange transition) {
+	// A permit is the queue's permission to fetch content. After a wait for it, the same attempt continues. So
+	// an existing reason stays.
+	if w.For == queue.Permit {
+		if p.Reason == "" {
+			p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
+		}
+		return
+	}
 
-		// Reset the count of failed attempts, unless other refs have stopped this ref (tr.skipped). In that
-		// case the ref's own failure may not be over.
-		if !tr.skipped {
-			p.Attempts = 0
-		}
-		if wait.For&TagEvents != 0 {
-			p.BytesLeft = 0
-		}
-		if tr.to == Held {
-			p.Digest = wait.Digest
-			p.Refused = false
-			// Pushed means that somebody has changed the tag at this site while a rollout changes it.
-			p.Pushed = wait.For == queue.RolloutEnd
-		}
-	})
+	p.Revision = cmp.Or(w.Revision, p.Revision)
+	p.Trouble = w.Cause
+	p.NextAttempt = nil
+	p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
+
+	// Reset the count of failed attempts, unless other refs have stopped this ref. In that case the ref's own
+	// failure may not be over.
+	if isStoppedByOthers := stateChange.skipped; !isStoppedByOthers {
+		p.Attempts = 0
+	}
+	if onlyTagWaits := w.For&TagEvents != 0; onlyTagWaits {
+		p.BytesLeft = 0
+	}
+
+	// Held means that the tag is left as it is on purpose, so the report shows what it points to.
+	if stateChange.to == Held {
+		p.Digest = w.Digest
+		p.Refused = false
+		// Pushed means that somebody has changed the tag at this site while a rollout changes it.
+		p.Pushed = w.For == queue.RolloutEnd
+	}
 }
 
 // IsBlocked reports whether a ref waits until the registry accepts another ref. A blocked ref may be tried
