@@ -164,26 +164,16 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 		return nil
 	}
 
-	createdAt, err := dates.Created(ctx, repo)
-	if err != nil && !isTemporary(ctx, err) {
-		// A proxy may refuse everything while Harbor restarts. So a refusal counts only if it repeats while Harbor works.
-		if err := h.Registry.Ping(ctx); err != nil {
-			return err
-		}
-		createdAt, err = dates.Created(ctx, repo)
-	}
-	if isTemporary(ctx, err) {
+	wasHidden, err := h.existedAt(ctx, dates, repo, installedAt)
+	if err != nil {
 		return err
 	}
-
-	// The API for dates may be blocked, for example by a proxy. Then only the lists can decide, so the
-	// repository counts as new.
-	isAPIBlocked := err != nil
-	if isAPIBlocked || createdAt.After(installedAt) {
+	if !wasHidden {
 		h.confirmNew(repo)
 		return nil
 	}
 
+	// A repository is no longer presumed new once its tags have been listed.
 	isUnlisted := func() bool { return h.isPresumedNew(repo) }
 	if err := h.listBaselineIf(ctx, ctx, repo, isUnlisted); err != nil {
 		return err
@@ -194,6 +184,30 @@ func (h *History) listIfHidden(ctx context.Context, repo string) error {
 		return causes.ErrChanged
 	}
 	return nil
+}
+
+// existedAt reports whether Harbor's dates show that a repository already existed at the given time.
+func (h *History) existedAt(ctx context.Context, dates *registry.Dates, repo string, at time.Time) (bool, error) {
+	createdAt, err := dates.Created(ctx, repo)
+	if isRefused := err != nil && !isTemporary(ctx, err); isRefused {
+		// A proxy may refuse everything while Harbor restarts. So a refusal counts only if it repeats while
+		// Harbor works.
+		if err := h.Registry.Ping(ctx); err != nil {
+			return false, err
+		}
+		createdAt, err = dates.Created(ctx, repo)
+	}
+
+	switch {
+	case err == nil:
+		return !createdAt.After(at), nil
+	case isTemporary(ctx, err):
+		return false, err
+	default:
+		// The API for dates is blocked, for example by a proxy. Only the lists can decide then, and they lacked
+		// the repository.
+		return false, nil
+	}
 }
 
 // pushedSinceInstalled returns the tags of a repository that were pushed after the installation according to

@@ -62,28 +62,26 @@ func (h *History) Distrusted(ref catalog.Ref, st refs.Stored, observed string) b
 		return false
 	}
 
-	// A missing tag proves a deletion only if this site has seen the tag since the loss. Neither the time of a push nor
-	// the intent to put the tag proves that it was there.
-	if st.Known && observed == "" {
-		return !st.At.After(loss.At) || st.Intent != ""
-	}
+	pushedSinceLoss := lastPush.At.After(loss.At) // A notification has reported the push.
+	storedSinceLoss := st.At.After(loss.At)
 
-	// A push with a notification is trusted. That includes a push from just before the loss was noticed, since
-	// such a push is often what made the agent check for a loss.
-	if lastPush.At.After(loss.At) {
+	switch {
+	case !st.Known:
+		// A tag without a stored state is trusted after a reported push, or once its repository has a baseline.
+		// That is the list of the tags that the registry had after the loss.
+		return !pushedSinceLoss && !h.HasBaseline(ref.Repository)
+	case observed == "":
+		// A missing tag proves a deletion only if this site has seen the tag since the loss. A reported push
+		// does not prove that the tag was there. Nor does a state with an intent, which is stored before a put.
+		wasSeen := storedSinceLoss && st.Intent == ""
+		return !wasSeen
+	case pushedSinceLoss:
 		return false
-	}
-	servesLastPush := observed != "" && lastPush.Digest == observed
-	if st.Known && servesLastPush && lastPush.At.After(st.At) {
+	case lastPush.Digest == observed && lastPush.At.After(st.At):
+		// The registry serves a push from just before the loss was noticed. It is trusted, since such a push is
+		// often what made the agent check for a loss.
 		return false
+	default:
+		return !storedSinceLoss
 	}
-
-	// Any other tag with a state is distrusted until that state is stored again after the loss.
-	if st.Known {
-		return !st.At.After(loss.At)
-	}
-
-	// A tag without a state is trusted once its repository has a baseline. That is the list of the tags that the
-	// registry had after the loss.
-	return !h.HasBaseline(ref.Repository)
 }

@@ -145,11 +145,13 @@ func (h *History) readMarker(ctx context.Context) (counters MarkerCounters, serv
 	}
 
 	served, err = h.servedCounter(ctx, counters)
-	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
+	if errors.Is(err, registry.ErrNotFound) {
+		return counters, 0, nil
+	}
 	// A denial is expected if the agent never had a marker here, since its account may not be allowed to put one.
-	isNotAllowed := denied && !counters.hasMarker()
-	if errors.Is(err, registry.ErrNotFound) || isNotAllowed {
-		err = nil
+	denied := errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
+	if denied && !counters.hasMarker() {
+		return counters, 0, nil
 	}
 	return counters, served, err
 }
@@ -169,7 +171,8 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	switch {
 	case served == counters.Confirmed:
 		// The marker is unchanged, so only a missing step can reveal a restore.
-		if lost, err := h.isLastStepLost(ctx, counters); !lost {
+		isStepLost, err := h.isLastStepLost(ctx, counters)
+		if err != nil || !isStepLost {
 			return false, err
 		}
 		reason = fmt.Sprintf("the registry lacks the last change of marker %d: it was restored from a backup", served)
@@ -186,14 +189,22 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		next.Removed = min(counters.Removed, served-1) // The backup may contain markers that were removed since.
 	}
 
-	// The registry was lost. Store that, and forget which blobs it had, and which content was fetched ahead of
-	// its tag.
-	loss := Loss{At: h.Env.Now(), Losses: h.LastLoss().Losses + 1}
-	if err := h.storeLoss(loss); err != nil {
+	if err := h.handleLoss(reason); err != nil {
 		return false, err
 	}
+	return true, h.Store.WriteValue(h.MarkerKeyHere(), next)
+}
+
+// handleLoss stores and reports that the registry was wiped or restored, and starts the repair.
+func (h *History) handleLoss(reason string) error {
+	loss := Loss{At: h.Env.Now(), Losses: h.LastLoss().Losses + 1}
+	if err := h.storeLoss(loss); err != nil {
+		return err
+	}
+
+	// Forget which blobs the registry had, and which content was fetched ahead of its tag.
 	if err := h.Store.ForgetBlobs(); err != nil {
-		return false, err
+		return err
 	}
 	h.Refs.ForgetAhead()
 	h.OnLost()
@@ -201,11 +212,13 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 	h.Events.Warning("RegistryLost", "" /* ref */, reason+"; delivering all images of the catalog again")
 	h.Logger.Warn("the registry has lost images", "reason", reason)
 
-	// Request a new marker, and a sweep.
-	h.Refs.Written.Set()
-	h.Stale.Set()
-	return true, h.Store.WriteValue(h.MarkerKeyHere(), next)
+	h.requestRaise()
+	h.Stale.Set() // This requests a sweep.
+	return nil
 }
+
+// requestRaise makes KeepMarker raise the counter soon, as it does after a change of a tag.
+func (h *History) requestRaise() { h.Refs.Written.Set() }
 
 // servedCounter returns the counter of the marker in the registry. Usually it is the confirmed counter. The
 // digest of the tag is enough to see that, so the manifest is read only if the digest is unexpected.
@@ -240,7 +253,7 @@ func (h *History) servedCounter(ctx context.Context, counters MarkerCounters) (u
 // form, and requests a new marker. The caller must hold marker.ioLock.
 func (h *History) noteLegacyMarker(counter uint64) {
 	h.marker.legacyCounter = counter
-	h.Refs.Written.Set()
+	h.requestRaise()
 }
 
 // markerManifest returns the marker for a counter. Every version of the agent reads the counter from the
@@ -268,14 +281,20 @@ func (h *History) KeepMarker(ctx context.Context) {
 	defer removing.Wait()
 	removing.Go(func() { h.removeOldMarkers(ctx, raised) })
 
-	warned := false
-	delay := raiseDelay
+	firstDelay := raiseDelay
 	if !counters.hasMarker() {
-		// Request the first marker, without a delay.
-		delay = 0
-		h.Refs.Written.Set()
+		firstDelay = 0
+		h.requestRaise()
 	}
+	h.raiseOnRequest(ctx, firstDelay, raised)
+}
 
+// raiseOnRequest raises the counter a short time after each request, until ctx ends. For the first request, that
+// time is firstDelay. It sets raised after each attempt, and repeats an attempt that has failed.
+func (h *History) raiseOnRequest(ctx context.Context, firstDelay time.Duration, raised wait.Notifier) {
+	delay := firstDelay
+	// Only the first failure is a warning, since the attempt is repeated forever.
+	logFailure := h.Logger.Warn
 	for {
 		select {
 		case <-ctx.Done():
@@ -289,15 +308,10 @@ func (h *History) KeepMarker(ctx context.Context) {
 
 		if err := h.raiseMarker(ctx); err != nil && ctx.Err() == nil {
 			h.NoteMissing(registry.MarkerRepository, err)
-			// Only the first failure is a warning, since the attempt is repeated forever.
-			log := h.Logger.Debug
-			if !warned {
-				warned = true
-				log = h.Logger.Warn
-			}
-			log("the registry has no marker, so a wipe or restore of it can't be noticed",
+			logFailure("the registry has no marker, so a wipe or restore of it can't be noticed",
 				"error", err, "retry_in", minRaiseInterval)
-			h.Refs.Written.Set() // requests the next attempt
+			logFailure = h.Logger.Debug
+			h.requestRaise()
 		}
 
 		raised.Set()
@@ -332,7 +346,12 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if done, err := h.putStep(ctx, counters); done || err != nil {
 		return err
 	}
+	return h.putNextMarker(ctx, counters)
+}
 
+// putNextMarker puts a marker with the next counter, and stores the new counters. The caller must hold
+// marker.ioLock.
+func (h *History) putNextMarker(ctx context.Context, counters MarkerCounters) error {
 	// Store the new counter before putting it. After a crash, the registry then has either the confirmed or
 	// the intended counter, and neither looks like a loss.
 	counters.Intended = max(counters.Confirmed, counters.Intended) + 1

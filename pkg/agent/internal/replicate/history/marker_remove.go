@@ -60,6 +60,7 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return false, err
 	}
+	// The markers up to Removed are gone, and Confirmed is the current one.
 	if counters.Removed+1 >= counters.Confirmed {
 		return false, nil
 	}
@@ -73,29 +74,46 @@ func (h *History) removeNextMarker(ctx context.Context) (removed bool, err error
 		}
 	}
 
-	counter := counters.Removed + 1
-	digests := []string{h.markerManifest(counter).Digest}
-	if counter <= counters.Earlier {
-		if digests, err = h.unusedLegacyMarkers(ctx, counter); err != nil {
-			return false, err
-		}
+	oldest := counters.Removed + 1
+	isLegacy := oldest <= counters.Earlier
+	if err := h.deleteMarker(ctx, oldest, isLegacy); err != nil {
+		return false, err
 	}
-	for _, digest := range digests {
-		err := h.Registry.DeleteManifest(ctx, registry.MarkerRepository, digest)
-		if err != nil && !errors.Is(err, registry.ErrNotFound) {
-			return false, err
+	return h.storeRemoval(ctx, oldest)
+}
+
+// deleteMarker deletes the manifest of the marker with a counter. A marker that is already gone is no error.
+func (h *History) deleteMarker(ctx context.Context, counter uint64, isLegacy bool) (err error) {
+	digests := []string{h.markerManifest(counter).Digest}
+	if isLegacy {
+		if digests, err = h.unusedLegacyMarkers(ctx, counter); err != nil {
+			return err
 		}
 	}
 
-	// Read the counters again, since they may have changed during the requests. A restore may have lowered
-	// Removed meanwhile. So raise it by at most one, or it would skip markers that the backup has brought back.
+	for _, digest := range digests {
+		err := h.Registry.DeleteManifest(ctx, registry.MarkerRepository, digest)
+		if err != nil && !errors.Is(err, registry.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeRemoval stores that the marker with a counter was deleted. Its results are those of removeNextMarker.
+func (h *History) storeRemoval(ctx context.Context, counter uint64) (removed bool, _ error) {
 	if err := h.marker.ioLock.Lock(ctx); err != nil {
 		return false, err
 	}
 	defer h.marker.ioLock.Unlock()
+
+	// The counters are read again, since they may have changed during the deletion.
+	var counters MarkerCounters
 	if err := h.Store.ReadValue(h.MarkerKeyHere(), &counters); err != nil {
 		return false, err
 	}
+	// A restore may have lowered Removed meanwhile. So raise it by at most one, or it would skip markers that
+	// the backup has brought back.
 	counters.Removed = min(counters.Removed+1, counter)
 	return true, h.Store.WriteValue(h.MarkerKeyHere(), counters)
 }
@@ -133,8 +151,11 @@ func (h *History) unusedLegacyMarkers(ctx context.Context, counter uint64) ([]st
 			continue
 		}
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)
-		if err != nil || slices.Contains(inUse, d.GetDigest()) {
+		if err != nil {
 			return nil, err
+		}
+		if slices.Contains(inUse, d.GetDigest()) {
+			return nil, nil
 		}
 	}
 	return digests, nil

@@ -9,9 +9,12 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// In Harbor, each new marker (see marker.go) adds two rows to the audit log, while a new blob adds none. So
-// after most changes the agent puts a step instead of a marker. A step is a small new blob in the marker's
-// repository. A backup from before the step lacks it.
+// The marker is a small image with a counter, by which the agent notices a wipe or a restore of the registry.
+// The agent raises the counter after it has changed something in the registry (see marker.go).
+//
+// In Harbor, each new marker adds two rows to the audit log, while a new blob adds none. So after most changes
+// the agent puts a step instead of a marker. A step is a small new blob in the marker's repository. A backup
+// from before the step lacks it.
 //
 // No manifest refers to a step, so garbage collection removes it, too. To tell a collection from a restore,
 // each marker has a base: another such blob, which is put before the marker. Every backup with that marker
@@ -72,8 +75,7 @@ func (h *History) isLastStepLost(ctx context.Context, counters MarkerCounters) (
 		return false, err
 	}
 	if !hasStep || h.Env.Since(counters.Steps.Since) > maxStepsAge {
-		// This requests a new marker.
-		h.Refs.Written.Set()
+		h.requestRaise()
 	}
 
 	if hasStep {
@@ -104,9 +106,10 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 // putStep puts a step, and stores its digest. It returns false if a new marker is needed instead.
 func (h *History) putStep(ctx context.Context, counters MarkerCounters) (done bool, err error) {
 	if counters.Steps.isEmpty() {
-		counters.Steps.Since = h.Env.Now()
+		counters.Steps.Since = h.Env.Now() // This will be the first step since the marker.
 	}
 
+	// A step belongs to the current marker. So no put of another marker may have an unknown outcome.
 	isMarkerConfirmed := counters.hasMarker() && counters.Confirmed == counters.Intended
 	if !h.usesSteps() || !isMarkerConfirmed {
 		return false, nil
@@ -114,7 +117,8 @@ func (h *History) putStep(ctx context.Context, counters MarkerCounters) (done bo
 	if h.Env.Since(counters.Steps.Since) > maxStepsAge {
 		return false, nil
 	}
-	if has, err := h.hasBase(ctx, counters.Confirmed); !has {
+	// Without the base, a missing step would not reveal a restore.
+	if hasBase, err := h.hasBase(ctx, counters.Confirmed); err != nil || !hasBase {
 		return false, err
 	}
 

@@ -21,15 +21,18 @@ import (
 // delivered or published. BaseIsNewer makes the tag keep its image, and Existing keeps that image from being
 // published.
 //
+// Theirs is the record as it applies to this site's group. catalogRecord is the full record in the catalog,
+// with the releases of all groups.
+//
 // A restore starts a new epoch, and recovery.History lists the earlier ones as Ancestors.
 // internal/rules/recovery/DESIGN.md describes the model.
 
 // isSuspended reports whether this is a headquarters that must change nothing but its own catalog, as during a restore.
 func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended() }
 
-// adjustForRestoreAtHeadquarters adjusts the input at headquarters for a record from the backup that this site has not
-// applied yet. The registry may be older or newer than that record, so only a notification proves that a
-// different image is a push.
+// adjustForRestoreAtHeadquarters adjusts the input for a record from the backup that this site has not applied
+// yet. The registry may be older or newer than that record, so only a notification proves that a different
+// image is a push.
 func (h *History) adjustForRestoreAtHeadquarters(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
 	rec := in.Theirs
 	epochs := recovery.HistoryOf(snap)
@@ -43,24 +46,32 @@ func (h *History) adjustForRestoreAtHeadquarters(in *reconcile.Input, snap *cata
 	// The record never counts as this site's own. Even if its publisher had this site's name, it had another
 	// registry.
 	in.Own = false
-	if observed == "" || observed == wanted || observed == st.Intent {
+	// st.Intent is an image that this site has begun to put.
+	servesOtherImage := observed != "" && observed != wanted && observed != st.Intent
+	if !servesOtherImage {
 		return
 	}
 
-	// If the push is proven, the record becomes the base, so that the merge treats the image as pushed over it.
-	// StorePush leaves a state that has a time, but no digest.
-	hasOnlyTime := st.Known && !st.IsOld() && st.Base == "" && st.Intent == ""
-	isStoredPush := hasOnlyTime && st.At.After(h.LastLoss().At)
-	if isStoredPush || in.PushedAt.After(catalog.OrderedAt(rec)) {
+	isProvenPush := h.isStoredPush(st) || in.PushedAt.After(catalog.OrderedAt(rec))
+	if isProvenPush {
+		// The record becomes the base, so that the merge treats the image as pushed over it.
 		in.Base = reconcile.Side{Known: true, Digest: wanted}
 		in.BaseRevision = rec.GetRevision()
 		in.Existing = false
 		return
 	}
 
-	ref := catalog.RefOf(rec)
-	in.Existing = in.Existing || st.Existing || !h.HasBaseline(ref.Repository)
+	// The image is not published if its tag is in the baseline (the list of the tags that the registry already
+	// had), or if that list is not made yet.
+	in.Existing = in.Existing || st.Existing || !h.HasBaseline(catalog.RefOf(rec).Repository)
 	in.BaseIsNewer = mayLackFirstRelease(snap, epochs, rec)
+}
+
+// isStoredPush reports whether StorePush has stored a ref's state since the last loss of the registry. Such a
+// state has a time, but no digest.
+func (h *History) isStoredPush(st refs.Stored) bool {
+	hasOnlyTime := st.Known && !st.IsOld() && st.Base == "" && st.Intent == ""
+	return hasOnlyTime && st.At.After(h.LastLoss().At)
 }
 
 // mayLackFirstRelease reports whether a restored record only looks deleted, because the first release of its
@@ -84,24 +95,31 @@ func mayLackFirstRelease(snap *catalog.Snapshot, epochs recovery.History, rec *c
 func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *catalog.Snapshot) bool {
 	epochs := recovery.HistoryOf(snap)
 	observed := in.Ours.Digest
-	// Nothing is undecided if there was no restore, or if a person has given up everything that is newer than
-	// the backup.
-	if len(epochs.Ancestors) == 0 || snap.Recovery().GetMoveBackTo() == epochs.Epoch {
+	wasRestored := len(epochs.Ancestors) > 0
+	// A person can give up everything that is newer than the backup. Then nothing is undecided.
+	movesBack := snap.Recovery().GetMoveBackTo() == epochs.Epoch
+	if !wasRestored || movesBack {
 		return false
 	}
 
 	catalogRecord, _ := snap.Get(ref)
 
+	// A site that has lost its own state can't tell what it has delivered, so the record must explain the image.
 	hasLostOwnState := !in.Base.Known && !h.Config.Headquarters()
 	if hasLostOwnState && h.awaitsLostWave(epochs, catalogRecord, observed) {
 		return true
 	}
 
 	// A push at headquarters and a purge change the tag even while the ref is undecided.
-	isPush := h.Config.Headquarters() && looksPushed(in, catalogRecord)
+	if h.Config.Headquarters() && looksPushed(in, catalogRecord) {
+		return false
+	}
 	wanted := catalog.TagDigest(in.Theirs)
-	removesPurged := wanted == "" && isPurgedFrom(snap, catalogRecord, observed)
-	return !isPush && !removesPurged && epochs.KeepsServed(catalogRecord, h.Config.Group, observed, wanted)
+	if wanted == "" && isPurgedFrom(snap, catalogRecord, observed) {
+		return false
+	}
+
+	return epochs.KeepsServed(catalogRecord, h.Config.Group, observed, wanted)
 }
 
 // looksPushed reports whether the tag points to an image that is not in the record's history, or was pushed
@@ -120,13 +138,13 @@ func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest strin
 	return catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(record), isImage)
 }
 
-// awaitsLostWave reports whether an image belongs to a restored rollout that had not reached this group when
-// the backup was made, and that was not rolled back. The restore has then lost the wave that brought the image
-// here.
-func (h *History) awaitsLostWave(epochs recovery.History, record *catalogv1.Record, digest string) bool {
-	isNotReleasedHere := desired.WithdrawnBy(record, h.Config.Group, digest) != ""
-	isRolledBack := recovery.Find(record.GetLifecycle().GetWithdrawn(), digest) != nil
+// awaitsLostWave reports whether the restore has lost the wave (one step of a rollout) that brought an image
+// here. That is so if the rollout had not reached this group when the backup was made, and was not rolled back.
+func (h *History) awaitsLostWave(epochs recovery.History, catalogRecord *catalogv1.Record, digest string) bool {
+	// WithdrawnBy names the release that has the image, but does not give it to this group.
+	isNotReleasedHere := desired.WithdrawnBy(catalogRecord, h.Config.Group, digest) != ""
+	isRolledBack := recovery.Find(catalogRecord.GetLifecycle().GetWithdrawn(), digest) != nil
 	// ShownBy returns the digest that the group should serve.
-	wantsBackup := epochs.IsRestored(record, catalog.ShownBy(record, h.Config.Group))
+	wantsBackup := epochs.IsRestored(catalogRecord, catalog.ShownBy(catalogRecord, h.Config.Group))
 	return isNotReleasedHere && wantsBackup && !isRolledBack
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
@@ -43,9 +45,9 @@ type Collection struct {
 // progress. So a delivery that takes longer than the grace period of the collection, with pauses and restarts,
 // still finds what it has uploaded.
 //
-// repo is the name that the repository has in the registry.
-func (c *Collection) Keep(repo string) (map[string]bool, error) {
-	repo, _ = c.Names.CatalogName(repo)
+// registryName is the name that the repository has in the registry.
+func (c *Collection) Keep(registryName string) (map[string]bool, error) {
+	repo, _ := c.Names.CatalogName(registryName)
 	snap := c.Desired.Catalog()
 	isCatalogKnown := snap.Resyncing() == "" && snap.Position().GetEpoch() != ""
 	if !c.Checks.State().Swept() || !isCatalogKnown {
@@ -53,54 +55,23 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	}
 
 	keep := map[string]bool{}
-	isHeldRepository := repo == registry.HeldRepository
-	records := snap.Repository(repo)
-	if isHeldRepository {
-		// The private repository has the staged images of all other repositories, and such an image has no tag
-		// until all of its content has arrived. So check every record with releases (staged pushes and
-		// rollouts). Marked yields a short list that includes all of them.
-		records = snap.Marked()
-	}
-	for rec := range records {
-		if catalog.Tombstone(rec) {
-			continue
-		}
-		if isHeldRepository && len(rec.GetReleases()) == 0 {
-			continue
-		}
-
-		for _, image := range catalog.Content(rec) {
-			stage, err := c.Refs.Stage(snap, rec.GetRepository(), image.Descriptor.GetDigest())
-			if err != nil {
-				return nil, err
-			}
-			// The stage is the strongest reason for which this site needs the image. Below Wanted, no tag needs
-			// the image now or later.
-			if stage < refs.Wanted {
-				continue
-			}
-			for _, target := range append([]*registry.Descriptor{image.Descriptor}, image.Referrers...) {
-				keep[target.GetDigest()] = true
-				c.addContent(keep, target)
-			}
-		}
-	}
-
-	for _, target := range frozenTargets(snap, repo) {
-		keep[target.GetDigest()] = true
-		c.addContent(keep, target)
-	}
-
-	// A hold that was only begun, for example during a freeze, has no tag yet either.
-	if isHeldRepository {
-		stored, err := c.Holds(true /* private */)
-		if err != nil {
+	if repo == registry.HeldRepository {
+		if err := c.addStagedImages(keep, snap); err != nil {
 			return nil, err
 		}
-		for key, state := range stored {
-			if state == local.HoldBegun {
-				c.addContent(keep, &registry.Descriptor{Digest: parseHold(key, true /* private */).digest})
+	} else {
+		for rec := range snap.Repository(repo) {
+			if err := c.addNeededImages(keep, snap, rec); err != nil {
+				return nil, err
 			}
+		}
+	}
+
+	c.addTargets(keep, frozenTargets(snap, repo)...)
+
+	if repo == registry.HeldRepository {
+		if err := c.addBegunHolds(keep); err != nil {
+			return nil, err
 		}
 	}
 
@@ -110,6 +81,66 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	}
 	c.Underway(repo, keep)
 	return keep, nil
+}
+
+// addStagedImages adds to keep the needed images of all records with releases (staged pushes and rollouts).
+// registry.HeldRepository has the staged images of all other repositories, and such an image has no tag until
+// all of its content has arrived.
+func (c *Collection) addStagedImages(keep map[string]bool, snap *catalog.Snapshot) error {
+	// Marked yields a short list of records, which includes all those with releases.
+	for rec := range snap.Marked() {
+		if len(rec.GetReleases()) == 0 {
+			continue
+		}
+		if err := c.addNeededImages(keep, snap, rec); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addNeededImages adds to keep the images of a record that a tag needs now or later, and their referrers.
+func (c *Collection) addNeededImages(keep map[string]bool, snap *catalog.Snapshot, rec *catalogv1.Record) error {
+	if catalog.Tombstone(rec) {
+		return nil
+	}
+
+	for _, image := range catalog.Content(rec) {
+		// The stage is the strongest reason for which this site needs the image. Stages are ordered by strength.
+		stage, err := c.Refs.Stage(snap, rec.GetRepository(), image.Descriptor.GetDigest())
+		if err != nil {
+			return err
+		}
+		if stage >= refs.Wanted {
+			c.addTargets(keep, image.Descriptor)
+			c.addTargets(keep, image.Referrers...)
+		}
+	}
+	return nil
+}
+
+// addBegunHolds adds to keep the images of the private holds that were only begun, for example during a freeze.
+// They have no tag yet.
+func (c *Collection) addBegunHolds(keep map[string]bool) error {
+	stored, err := c.Holds(true /* private */)
+	if err != nil {
+		return err
+	}
+	for key, state := range stored {
+		if state == local.HoldBegun {
+			c.addContent(keep, &registry.Descriptor{Digest: parseHold(key, true /* private */).digest})
+		}
+	}
+	return nil
+}
+
+// addTargets adds manifests and their content to keep. Unlike addContent, it also adds the digest of a manifest
+// that is not cached.
+func (c *Collection) addTargets(keep map[string]bool, targets ...*registry.Descriptor) {
+	for _, target := range targets {
+		keep[target.GetDigest()] = true
+		c.addContent(keep, target)
+	}
 }
 
 // addContent adds the digests of the manifests and blobs under target to keep. It reads only cached manifests.

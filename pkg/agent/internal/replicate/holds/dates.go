@@ -117,45 +117,28 @@ func (d *Dates) servedReleases(repo string) (records []*catalogv1.Record, images
 
 // BeforePut must be called before the tag of a record is put. It locks the repository, and stores which images
 // will need a new date. The caller must call done after the put.
-//
-// A live release, which is the image of a channel such as "live", counts as the newest image whatever its age.
 func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done func(), err error) {
 	if !d.isEnabled() || !catalog.IsRelease(record.GetTag()) {
 		return func() {}, nil
 	}
 
 	repo := record.GetRepository()
-	digest := catalog.TagDigest(record)
 	unlock, err := d.locks.Lock(ctx, repo)
 	if err != nil {
 		return nil, err
 	}
 
-	// If the read fails, its error is returned below, after the state has been replaced.
-	var state datingState
-	err = d.Registry.Store.ReadValue(dateKeyPrefix+repo, &state)
-
-	// An image needs a date if it is newer than the image that is being put, or if it needed one before.
-	records, images := d.servedReleases(repo)
-	isLive := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
-	var undated []string
-	for i, image := range images {
-		if image == digest {
-			continue
-		}
-		// The image that is being put may already be here under a newer tag. Then that tag determines its place.
-		hasEvenNewerTag := slices.Contains(images[:i], digest)
-		isNewer := !isLive && catalog.CompareAge(records[i], record) < 0 && !hasEvenNewerTag
-		if isNewer || slices.Contains(state.Undated, image) {
-			undated = append(undated, image)
-		}
-	}
-	if err == nil && len(undated) == 0 && len(state.Undated) == 0 {
+	var before datingState
+	readErr := d.Registry.Store.ReadValue(dateKeyPrefix+repo, &before)
+	undated := d.undatedAfterPut(record, before.Undated)
+	staysInOrder := len(before.Undated) == 0 && len(undated) == 0
+	if readErr == nil && staysInOrder {
 		return unlock, nil
 	}
 
+	// The state is saved even if the read has failed, which replaces a state that can't be read.
 	saveErr := d.save(repo, datingState{Undated: undated})
-	if err := cmp.Or(err, saveErr); err != nil {
+	if err := cmp.Or(readErr, saveErr); err != nil {
 		unlock()
 		return nil, err
 	}
@@ -165,6 +148,29 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 		_ = d.save(repo, datingState{Undated: undated}) // This only updates LastPut.
 		d.Due.After(queue.Key{Repository: repo}, dateStep)
 	}, nil
+}
+
+// undatedAfterPut returns the images that need a new date once the tag of a record is put: those that are newer
+// than its image, and those that needed a date before.
+func (d *Dates) undatedAfterPut(record *catalogv1.Record, undatedBefore []string) (undated []string) {
+	repo := record.GetRepository()
+	digest := catalog.TagDigest(record)
+	records, images := d.servedReleases(repo)
+
+	// A live release, which is the image of a channel such as "live", counts as the newest whatever its age.
+	onlyOlderFollow := d.Desired.Current(d.Desired.Catalog(), repo).Live[digest]
+	for i, image := range images {
+		if image == digest {
+			// The image is already here, maybe under a newer tag. That tag determines its place in the order.
+			onlyOlderFollow = true
+			continue
+		}
+		isNewer := !onlyOlderFollow && catalog.CompareAge(records[i], record) < 0
+		if isNewer || slices.Contains(undatedBefore, image) {
+			undated = append(undated, image)
+		}
+	}
+	return undated
 }
 
 // save stores the state of a repository, with the current time as LastPut. It deletes the state if no image
@@ -219,37 +225,47 @@ func (d *Dates) dateNextImage(ctx context.Context, repo string) (next time.Durat
 		return dateStep - passed, nil
 	}
 
-	// Find the oldest image that needs a date. The lists have the newest first, so images[:i] are newer than it.
-	records, images := d.servedReleases(repo)
-	i := len(images) - 1
-	for i >= 0 && !slices.Contains(state.Undated, images[i]) {
-		i--
+	records, images := d.servedReleases(repo) // newest first
+	oldest, found := lastIndexOfAny(images, state.Undated)
+	if !found || !d.isEnabled() || d.Desired.Shadows(repo) {
+		return 0, d.save(repo, datingState{}) // Nothing is left to do, and this deletes the state.
 	}
 
-	switch {
-	case i < 0 || !d.isEnabled() || d.Desired.Shadows(repo):
-		// There is nothing left to do.
-		return 0, d.save(repo, datingState{}) // deletes the state
-	case !d.Refs.AwaitsOlder(records[i]):
-		// No older release is on its way. Date this image now, and all newer ones after it.
-		state = datingState{Undated: images[:i]}
-	case state.NewestDated:
-		// Wait for the older releases.
+	if !d.Refs.AwaitsOlder(records[oldest]) {
+		// No older release is on its way. Date the oldest undated image now, and all newer ones after it.
+		return d.redateAndSave(ctx, catalog.RefOf(records[oldest]), images[oldest], datingState{Undated: images[:oldest]})
+	}
+
+	// Older releases are still on their way. Until they have arrived, only the newest image is dated.
+	if state.NewestDated {
 		return olderPollInterval, nil
-	default:
-		// Older releases are still on their way, so date only the newest image for now.
-		i = 0
-		state.NewestDated = true
 	}
+	state.NewestDated = true
+	return d.redateAndSave(ctx, catalog.RefOf(records[0]), images[0], state)
+}
 
-	err = d.redate(ctx, catalog.RefOf(records[i]), images[i])
+// lastIndexOfAny returns the index of the last image that is among the wanted ones.
+func lastIndexOfAny(images, wanted []string) (index int, found bool) {
+	for i, image := range slices.Backward(images) {
+		if slices.Contains(wanted, image) {
+			return i, true
+		}
+	}
+	return 0, false
+}
+
+// redateAndSave dates an image, and then saves the state of its repository. Its results are those of
+// dateNextImage.
+func (d *Dates) redateAndSave(ctx context.Context, ref catalog.Ref, digest string, state datingState) (time.Duration, error) {
+	repo := ref.Repository
+	err := d.redate(ctx, ref, digest)
 	if local.IsTemporary(err) {
 		return 0, err
 	}
 	if err != nil {
 		// Continue anyway, because the newer images must still get their dates.
 		d.Logger.Warn("an image may not be dated in the order of headquarters",
-			"repository", repo, "digest", images[i], "error", err)
+			"repository", repo, "digest", digest, "error", err)
 	}
 	return dateStep, d.save(repo, state)
 }
@@ -279,15 +295,21 @@ func (d *Dates) redate(ctx context.Context, ref catalog.Ref, digest string) erro
 		}
 	}
 
-	manifest, err := d.Content.ReadManifest(ctx, repo, digest)
-	if err == nil {
-		err = d.Registry.PutManifest(ctx, repo, newTag, registry.Manifest(manifest))
-	}
-	if err == nil {
-		err = d.Registry.DeleteTag(ctx, repo, oldTag)
-	}
+	err = d.replaceTag(ctx, repo, digest, oldTag, newTag)
 	if errors.Is(err, registry.ErrNotFound) {
-		return nil
+		return nil // The image is gone, or it had no date tag yet.
 	}
 	return err
+}
+
+// replaceTag puts newTag on an image, and then deletes oldTag.
+func (d *Dates) replaceTag(ctx context.Context, repo, digest, oldTag, newTag string) error {
+	manifest, err := d.Content.ReadManifest(ctx, repo, digest)
+	if err != nil {
+		return err
+	}
+	if err := d.Registry.PutManifest(ctx, repo, newTag, registry.Manifest(manifest)); err != nil {
+		return err
+	}
+	return d.Registry.DeleteTag(ctx, repo, oldTag)
 }

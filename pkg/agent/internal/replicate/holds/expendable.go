@@ -9,6 +9,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// A hold is an extra tag that protects an image from garbage collection. To release it is to remove that tag.
+//
 // This file releases holds early when a site is short of disk space. Such a site does not wait for a sweep to
 // release the holds that are no longer needed. Below headquarters, it can also release the holds that only
 // serve to undo a deletion: headquarters keeps its own, and an undo fetches the image from there.
@@ -67,14 +69,16 @@ func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) er
 	defer r.runLock.Unlock()
 
 	found, err := r.listExpendable(includeUndo)
-	if len(found) == 0 {
+	if err != nil {
 		return err
 	}
-	if !r.syncCatalog(ctx) {
-		return err
+	if len(found) == 0 || !r.syncCatalog(ctx) {
+		return nil
 	}
 
+	// The holds are released in a pass of their own, as Reconcile would release them.
 	p := &pass{Reconciler: r, releaser: r.Registry.Releaser()}
+	var errs error
 	for h, state := range found {
 		// Without the manifest, it is not known whether a cluster runs one of the image's platforms.
 		if r.ensureManifestCached(ctx, h) != nil {
@@ -82,8 +86,8 @@ func (r *Reconciler) ReleaseExpendable(ctx context.Context, includeUndo bool) er
 		}
 		// Check again, because the catalog may be newer now.
 		if r.isExpendable(h, includeUndo) {
-			err = errors.Join(err, p.release(ctx, h, state))
+			errs = errors.Join(errs, p.release(ctx, h, state))
 		}
 	}
-	return err
+	return errs
 }

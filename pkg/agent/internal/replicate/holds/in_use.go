@@ -18,7 +18,11 @@ import (
 )
 
 // This file finds the images that the group's clusters run, and puts holds on them, so that nodes can still
-// pull them. Reconcile releases these holds like all others.
+// pull them. A hold is an extra tag that protects an image from garbage collection. Reconcile releases these
+// holds like all others.
+//
+// Reconciler.inUse has the holds of each running digest that was examined. Its entry is empty if the registry
+// did not have the image.
 
 const (
 	// followPause is the minimum time between two checks of the clusters' reports.
@@ -87,8 +91,9 @@ func (r *Reconciler) holdInUse(ctx context.Context, shouldRecheck func(digest st
 			delete(r.inUse, digest) // The next call examines it again.
 			temporaryErrors++
 		}
+		// Repeated temporary errors may mean that the registry is down. Then the other digests would fail too.
 		if temporaryErrors > 1 && r.Registry.Ping(ctx) != nil {
-			break // The registry is down.
+			break
 		}
 	}
 	return errs
@@ -145,36 +150,55 @@ func (s *inUseSearch) holdEverywhere(ctx context.Context, digest string, names [
 
 // candidateRepositories returns the repositories of this fabric that may have a digest, by their names in the
 // catalog. The reported names are not enough, because a mirror can give a repository any name. So it also
-// looks up the digest in the store.
-func (s *inUseSearch) candidateRepositories(digest string, names []string) ([]string, error) {
-	// Places returns the store's entries in the order of their digests, starting at this digest. So the result
-	// may include other digests, which the loop skips.
-	skipNone := func(string) bool { return false }
-	places, errs := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, skipNone)
-	registryNames := slices.Clone(names)
-	for _, place := range places {
-		if place.Digest == digest && place.Manifest {
-			registryNames = append(registryNames, place.Repository)
+// looks up the digest in the store. After an error, it still returns the repositories that it has found.
+func (s *inUseSearch) candidateRepositories(digest string, reported []string) ([]string, error) {
+	stored, errs := s.storedRepositories(digest)
+
+	// A reported name may be the one in the catalog or the one in the registry, so it is tried in both ways.
+	names := slices.Clone(reported)
+	for _, registryName := range slices.Concat(reported, stored) {
+		if repo, ok := s.Names.CatalogName(registryName); ok {
+			names = append(names, repo)
 		}
 	}
+	slices.Sort(names)
 
-	repos := slices.Clone(names)
-	for _, name := range registryNames {
-		if repo, ok := s.Names.CatalogName(name); ok {
+	var repos []string
+	for _, repo := range slices.Compact(names) {
+		mayHold, err := s.mayHoldIn(repo)
+		errs = errors.Join(errs, err)
+		if mayHold {
 			repos = append(repos, repo)
 		}
 	}
-
-	slices.Sort(repos)
-	repos = slices.Compact(repos)
-
-	repos = slices.DeleteFunc(repos, func(repo string) bool {
-		isInUse, err := s.Refs.IsRepositoryInUse(repo)
-		errs = errors.Join(errs, err)
-		belongsToFabric := isInUse || s.inCatalog(repo) || s.Registry.HasHolds(repo)
-		return !belongsToFabric || desired.IsOwnRepository(repo) || s.Desired.Shadows(repo)
-	})
 	return repos, errs
+}
+
+// storedRepositories returns the repositories that have a manifest according to the store, by their names in
+// the registry.
+func (s *inUseSearch) storedRepositories(digest string) (names []string, _ error) {
+	// Places returns the store's entries in the order of their digests, starting at this digest. So the result
+	// may include other digests, which the loop skips.
+	skipNone := func(string) bool { return false }
+	places, err := s.Registry.Store.Places(digest, maxRepositoriesPerDigest, skipNone)
+	for _, place := range places {
+		if place.Digest == digest && place.Manifest {
+			names = append(names, place.Repository)
+		}
+	}
+	return names, err
+}
+
+// mayHoldIn reports whether this site may hold running images in a repository. The answer is valid even with an
+// error, since the catalog or a hold can still show that the repository belongs to this fabric.
+func (s *inUseSearch) mayHoldIn(repo string) (bool, error) {
+	isInUse, err := s.Refs.IsRepositoryInUse(repo)
+	belongsToFabric := isInUse || s.inCatalog(repo) || s.Registry.HasHolds(repo)
+	if !belongsToFabric || desired.IsOwnRepository(repo) {
+		return false, err
+	}
+	// In shadow mode, the agent writes nothing to the repository.
+	return !s.Desired.Shadows(repo), err
 }
 
 // holdIn holds a running manifest in one repository, and returns the holds. It holds the indexes that list the
@@ -185,18 +209,22 @@ func (s *inUseSearch) holdIn(ctx context.Context, repo, digest string) (held []h
 	}
 
 	indexes, errs := s.indexesWith(repo, digest)
-	for _, image := range slices.Concat(indexes, []string{digest}) {
-		if image == digest && len(held) > 0 {
-			break // An index already protects the manifest.
-		}
-
-		isHeld, err := s.holdIfInUse(ctx, repo, image)
+	for _, index := range indexes {
+		isHeld, err := s.holdIfInUse(ctx, repo, index)
 		if isHeld {
-			held = append(held, hold{repo: repo, digest: image})
+			held = append(held, hold{repo: repo, digest: index})
 		}
 		errs = errors.Join(errs, err)
 	}
-	return held, errs
+	if len(held) > 0 {
+		return held, errs // An index already protects the manifest.
+	}
+
+	isHeld, err := s.holdIfInUse(ctx, repo, digest)
+	if isHeld {
+		held = append(held, hold{repo: repo, digest: digest})
+	}
+	return held, errors.Join(errs, err)
 }
 
 // holdIfInUse holds an image in its own repository if its stage, the reason for a hold, is refs.InUse. It

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"hash/crc32"
-	"maps"
 	"path"
-	"slices"
 	"strings"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -18,8 +16,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file finds the holds that a pass of the Reconciler must examine. A pass is one call of Reconcile. It compares
-// the store, which records the holds that this site has put, with the hold tags in the registry:
+// This file finds the holds that a pass of the Reconciler must examine. A hold is an extra tag that protects an
+// image from garbage collection, and a pass is one call of Reconcile. It compares the store, which records the
+// holds that this site has put, with the hold tags in the registry:
 //
 //   - A hold in both is normal.
 //   - A hold that only the store has is lost.
@@ -71,6 +70,7 @@ func (p *pass) observe(ctx context.Context) error {
 			h := parseHold(key, private)
 			p.holds[h] = holdFacts{state: state}
 			if state == local.HoldImmutable {
+				// A hold that can't be removed has caused a warning for its project, which is not repeated.
 				p.warnedProjects[p.Explainer.ProjectHere(h.repo)] = true
 			}
 		}
@@ -164,17 +164,13 @@ func (p *pass) observeStoredUnknown() error {
 // list. It skips the request if there is no reason to expect any private hold. It returns the error of the
 // request only if the store has private holds.
 func (p *pass) observePrivate(ctx context.Context) error {
-	isPublic := func(h hold) bool { return !h.private }
-	stored := slices.DeleteFunc(slices.Collect(maps.Keys(p.holds)), isPublic)
-	unknown := slices.DeleteFunc(slices.Collect(maps.Keys(p.unknown)), isPublic)
-	knowsSome := len(stored) > 0 || len(unknown) > 0
-	mayHaveCopies := p.Config.Registry.Type == registry.TypeHarbor && p.passes%passesPerRound == 0
-	needsList := knowsSome || mayHaveCopies || !p.privateListed
-	if !p.Desired.MayHoldPrivately() || !needsList {
+	stored := privateHolds(p.holds)
+	if !p.shouldListPrivate(len(stored) > 0) {
 		return nil
 	}
 
 	tags, err := p.Registry.PrivateTags(ctx)
+	// A refusal counts as a list, too. Only if the registry was down or busy must the next pass ask again.
 	p.privateListed = !errors.Is(err, registry.ErrUnavailable) && !errors.Is(err, registry.ErrTooMany)
 	if err != nil {
 		if len(stored) == 0 {
@@ -195,6 +191,30 @@ func (p *pass) observePrivate(ctx context.Context) error {
 	// The remaining tags are unknown holds.
 	p.addUnknownPrivate(tags)
 	return nil
+}
+
+// privateHolds returns the keys of a map that are private holds.
+func privateHolds[V any](holds map[hold]V) (private []hold) {
+	for h := range holds {
+		if h.private {
+			private = append(private, h)
+		}
+	}
+	return private
+}
+
+// shouldListPrivate reports whether this pass must list the tags of registry.HeldRepository. hasStored is true if
+// the store has private holds.
+func (p *pass) shouldListPrivate(hasStored bool) bool {
+	if !p.Desired.MayHoldPrivately() {
+		return false
+	}
+	hasUnknown := len(privateHolds(p.unknown)) > 0
+	if hasStored || hasUnknown || !p.privateListed {
+		return true
+	}
+	// Harbor's replication may have copied holds here, so look for them once in each round.
+	return p.Config.Registry.Type == registry.TypeHarbor && p.passes%passesPerRound == 0
 }
 
 // addUnknownPrivate adds the holds for the given tags of registry.HeldRepository to p.holds. Such a tag ends in
@@ -232,30 +252,41 @@ func (p *pass) addUnknownPrivate(tags map[string]bool) {
 // read returns the digest to which the tag points. It is only called if necessary.
 func (r *Reconciler) ObserveHoldTag(ctx context.Context, ref catalog.Ref, read func() (string, error)) error {
 	if !isDateTag(ref.Tag) {
-		// The tag contains only the beginning of the digest, so the store is searched by that prefix.
-		partial := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
-		isStored, err := r.Registry.Store.HasValues(partial.unknownKey())
-		if err != nil || isStored || r.Registry.HasHoldTag(ref) {
+		if isNew, err := r.isNewUnknownHold(ref); err != nil || !isNew {
 			return err
-		}
-
-		mayBelongToOtherAgent := r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository)
-		if mayBelongToOtherAgent {
-			return nil
 		}
 	}
 
 	digest, err := read()
+	if err != nil || digest == "" {
+		return err
+	}
+
 	h := hold{repo: ref.Repository, digest: digest}
 	switch {
-	case err != nil || digest == "":
-		return err
 	case h.tag() == ref.Tag:
+		// The tag matches the digest of its image, so it is really a hold.
 		return r.Registry.Store.PutValue(h.unknownKey(), []byte{1}) // only the key matters
 	case isDateTag(ref.Tag) && !r.Desired.Shadows(h.repo) && !needsDate(r.Desired, h):
 		return r.Registry.DeleteTag(ctx, h.repo, ref.Tag)
 	}
 	return nil
+}
+
+// isNewUnknownHold reports whether a hold tag is not yet in the store, and no other agent may need it.
+func (r *Reconciler) isNewUnknownHold(ref catalog.Ref) (bool, error) {
+	// The tag contains only the beginning of the digest, so the store is searched by that prefix.
+	partial := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
+	isStoredAsUnknown, err := r.Registry.Store.HasValues(partial.unknownKey())
+	if err != nil {
+		return false, err
+	}
+	if isStoredAsUnknown || r.Registry.HasHoldTag(ref) {
+		return false, nil
+	}
+
+	mayBelongToOtherAgent := r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository)
+	return !mayBelongToOtherAgent, nil
 }
 
 // RestoreLostHolds checks the recorded holds on the images of a record. If the registry has lost some, it
