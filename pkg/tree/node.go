@@ -171,8 +171,7 @@ func New(cfg Config) (*Node, error) {
 	revision := func() float64 { return float64(n.Catalog().Position().GetRevision()) }
 	members := func() float64 { return n.countConnected() }
 	level := func() float64 { return float64(n.Catalog().Level()) }
-	// Split describes how the members differ, and is empty if they don't. So the value is 1 or 0.
-	stateDiffers := func() float64 { return float64(min(1, len(n.currentRoster().GetSplit()))) }
+	stateDiffers := func() float64 { return n.stateDiffersValue() }
 	m, err := newMetrics(cfg.Registerer, revision, members, level, stateDiffers)
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
@@ -200,6 +199,14 @@ func New(cfg Config) (*Node, error) {
 	n.siteGroups.node = n
 	n.trust = newTrustState(&n.cfg, n.log)
 	return n, nil
+}
+
+// stateDiffersValue returns 1 if the roster reports that the catalogs of the members differ, and otherwise 0.
+func (n *Node) stateDiffersValue() float64 {
+	if n.currentRoster().GetSplit() != "" {
+		return 1
+	}
+	return 0
 }
 
 // countConnected returns the number of members that are connected to this leader, including itself. It returns

@@ -31,9 +31,9 @@ import (
 // child has changed since then will thus count as newer.
 func (l *leadership) restoreOrigins(ctx context.Context, actor string, saved *catalog.Snapshot) error {
 	table := proto.CloneOf(cmp.Or(saved.Access(), &catalogv1.Access{}))
-	if saved.Founded() || table.Epoch == "" {
-		// Use the epoch with which the children have the table: headquarters sends its table with the epoch of
-		// its catalog. Founded means that the catalog was saved at headquarters.
+	savedAtHeadquarters := saved.Founded()
+	if savedAtHeadquarters || table.Epoch == "" {
+		// Headquarters sends its table with the epoch of its catalog, so the children know it by that epoch.
 		table.Epoch = saved.Position().GetEpoch()
 	}
 
@@ -65,14 +65,18 @@ func (l *leadership) updateRestoredAccess(
 		results, err := l.propose(ctx, next.GetChangedBy(), []*catalogv1.Change{
 			{Kind: &catalogv1.Change_RestoreAccess{RestoreAccess: restore}},
 		})
-		switch {
-		case err != nil:
+		if err != nil {
 			return false, err
-		case results[0].Err == nil:
-			return true, nil
-		case !errors.Is(results[0].Err, catalog.ErrConflict):
-			return false, refused("%v", results[0].Err)
 		}
+
+		refusal := results[0].Err
+		if errors.Is(refusal, catalog.ErrConflict) {
+			continue
+		}
+		if refusal != nil {
+			return false, refused("%v", refusal)
+		}
+		return true, nil
 	}
 }
 
@@ -95,13 +99,7 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 	}
 
 	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
-		// Use only the hashes of pull secrets from a table that can't be verified. A hash needs no signature,
-		// because it counts only if a pull account of headquarters has its checksum. The stand-in table has
-		// nothing else, and gets the epoch of the first ancestor.
-		reported = &catalogv1.Access{
-			Epoch:      snap.Ancestors()[0].GetPosition().GetEpoch(),
-			PullHashes: reported.GetPullHashes(),
-		}
+		reported = onlyPullHashes(reported, snap)
 	}
 
 	changed, err := r.leader.updateRestoredAccess(ctx, func(own *catalogv1.Access) *catalogv1.Access {
@@ -123,6 +121,16 @@ func (r *remindCall) takeSettings(ctx context.Context) error {
 	return err
 }
 
+// onlyPullHashes returns the part of an unverified table that may be used: the hashes of pull secrets. A hash
+// needs no signature, because it counts only if a pull account of headquarters has its checksum. The result has
+// the epoch of the oldest ancestor of snap in place of the unverified epoch.
+func onlyPullHashes(unverified *catalogv1.Access, snap *catalog.Snapshot) *catalogv1.Access {
+	return &catalogv1.Access{
+		Epoch:      snap.Ancestors()[0].GetPosition().GetEpoch(),
+		PullHashes: unverified.GetPullHashes(),
+	}
+}
+
 // keepNewerSettings returns the access table that a group stores when it receives one from its parent. That is
 // the received table, merged with the group's own settings that are newer. If a person has ordered the group
 // to move back to the received epoch, it is the received table alone.
@@ -141,7 +149,8 @@ func keepNewerSettings(snap *catalog.Snapshot, received *catalogv1.Access, ances
 // is nil if this leader has not received that table yet.
 func (l *leadership) tableToPassOn(snap *catalog.Snapshot) *catalogv1.Access {
 	table := snap.Access()
-	if l.node.cfg.isHeadquarters() || len(table.GetMerged()) == 0 || table.GetSignature() == nil {
+	hasBrokenSignature := table.GetSignature() != nil && len(table.GetMerged()) > 0
+	if l.node.cfg.isHeadquarters() || !hasBrokenSignature {
 		return table
 	}
 
@@ -163,17 +172,19 @@ func differsInOrigins(received, stored *catalogv1.Access) bool {
 	if !isSameVersion(received, stored) {
 		return false
 	}
+	// The origins are wrapped in otherwise empty tables, because proto.Equal compares only whole messages.
 	receivedOrigins := &catalogv1.Access{Origins: received.GetOrigins()}
 	storedOrigins := &catalogv1.Access{Origins: stored.GetOrigins()}
 	return !proto.Equal(receivedOrigins, storedOrigins)
 }
 
-// takeRevocations repeats the revocations in the child's table that this group still lacks after takeSettings.
+// takeRevocations commits the revocations in the child's table that this group still lacks after takeSettings.
 // Unlike takeSettings, it also works while a member has an older agent.
 func (r *remindCall) takeRevocations(ctx context.Context) error {
 	n := r.leader.node
 	reported := r.req.GetAccess()
-	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
+	isFromAncestor := ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) != nil
+	if !isFromAncestor {
 		return nil
 	}
 
@@ -185,13 +196,16 @@ func (r *remindCall) takeRevocations(ctx context.Context) error {
 	defer r.leader.remindLock.Unlock()
 
 	own := n.Catalog().Access()
-	verifyErr := r.keys.VerifyAccess(reported, n.cfg.Env.Now())
-	for _, revocation := range lostRevocations(reported, own) {
-		if verifyErr != nil {
-			r.logSkipped("revocations", verifyErr)
-			break
-		}
+	missing := lostRevocations(reported, own)
+	if len(missing) == 0 {
+		return nil
+	}
+	if err := r.keys.VerifyAccess(reported, n.cfg.Env.Now()); err != nil {
+		r.logSkipped("revocations", err)
+		return nil
+	}
 
+	for _, revocation := range missing {
 		// The change is made in the name of the last author of this group's table. In a table with grants and
 		// no roles, the last author is the administrator, and the change must not replace that person.
 		change := &catalogv1.Change{

@@ -90,8 +90,8 @@ func (n *Node) relayToLeader(ctx context.Context, dial dialFunc, group, site str
 }
 
 // otherLeaderAddr returns the fabric address of the leader, for a child that has reached this member. It
-// returns "" if the address is not known, or if raft has elected this member. A standby always returns "",
-// because it must not lead children to the leader.
+// returns "" if the address is not known, or if raft has elected this member. A standby, a member at another
+// place that never votes, always returns "", because it must not lead children to the leader.
 func (n *Node) otherLeaderAddr() string {
 	if site, _ := n.leaderSite(); site == n.cfg.Site || n.cfg.Standby {
 		return ""
@@ -134,16 +134,13 @@ func (n *Node) relayTunnel(child grpc.BidiStreamingServer[treev1.TunnelRequest, 
 	})
 }
 
+// openFunc opens the stream to the leader, given the first message of a child. It returns a nil stream if it
+// fails, or if it has answered the child itself.
+type openFunc[Req, Res any] func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error)
+
 // relayStream copies messages between a child and the leader. It returns when one of them ends its stream,
 // when the leader changes, or when this node stops.
-//
-// open is called with the child's first message, and returns the stream to the leader. It returns a nil stream
-// if it fails, or if it has answered the child itself.
-func relayStream[Req, Res any](
-	n *Node,
-	child grpc.BidiStreamingServer[Req, Res],
-	open func(ctx context.Context, first *Req) (grpc.BidiStreamingClient[Req, Res], error),
-) error {
+func relayStream[Req, Res any](n *Node, child grpc.BidiStreamingServer[Req, Res], open openFunc[Req, Res]) error {
 	ctx, cancel := context.WithCancelCause(child.Context())
 	defer cancel(nil)
 	helloTimer := time.AfterFunc(n.cfg.Timeouts.Silence, func() {
@@ -155,25 +152,18 @@ func relayStream[Req, Res any](
 	defer stop()
 	leaderSite, _ := n.leaderSite()
 
-	serve := func() error {
+	// Copy in the background, so that the loop below can end the relay at any time. Nothing waits for these
+	// goroutines, because a blocked Send or Recv of the child's stream ends only after the handler has returned.
+	result := make(chan error, 1)
+	go func() {
 		first, err := child.Recv()
 		helloTimer.Stop()
 		if err != nil {
-			return err
+			result <- err
+			return
 		}
-
-		leader, err := open(ctx, first)
-		if leader == nil {
-			return err
-		}
-		go copyRequests(leader, child, first, cancel)
-		return copyResponses(child, leader)
-	}
-
-	// This function can't wait for the goroutines that copy, because a blocked Send or Recv of the child's stream
-	// ends only after the handler has returned.
-	result := make(chan error, 1)
-	go func() { result <- serve() }()
+		result <- openAndCopy(ctx, cancel, child, first, open)
+	}()
 
 	for {
 		select {
@@ -194,6 +184,19 @@ func relayStream[Req, Res any](
 			return toStatus(ErrStopped)
 		}
 	}
+}
+
+// openAndCopy opens the stream to the leader, and copies messages in both directions until a stream ends.
+func openAndCopy[Req, Res any](
+	ctx context.Context, cancel context.CancelCauseFunc,
+	child grpc.BidiStreamingServer[Req, Res], first *Req, open openFunc[Req, Res],
+) error {
+	leader, err := open(ctx, first)
+	if leader == nil {
+		return err // nil if open has answered the child itself
+	}
+	go copyRequests(leader, child, first, cancel)
+	return copyResponses(child, leader)
 }
 
 // copyRequests sends first and then all further messages of the child to the leader. It calls cancel when the

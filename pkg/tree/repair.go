@@ -50,6 +50,9 @@ type storedServers struct {
 	Growing bool `json:"growing,omitempty"`
 }
 
+// isMissing reports whether there is no usable file.
+func (s storedServers) isMissing() bool { return s.ID == "" }
+
 // canReplaceLog reports whether this member's log may be given up, because the other members or the parent
 // have everything that it had.
 func (s storedServers) canReplaceLog(cfg *Config) bool {
@@ -64,8 +67,7 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 
 	// Without the file, the number of voters is not known: members may have joined if this one has a raft
 	// listener. Only a configuration with at least three members then shows that the others are a majority.
-	isFileMissing := s.ID == ""
-	if isFileMissing && cfg.RaftListen != "" {
+	if s.isMissing() && cfg.RaftListen != "" {
 		return len(cfg.Members) > 2
 	}
 
@@ -96,33 +98,13 @@ func readServers(dataDir string) (s storedServers) {
 	return s
 }
 
-// storeServers updates serversFile, if its content has changed. It stores the other voters only after this
-// member has caught up, because until then its log may name the voters of long ago.
+// storeServers updates serversFile, if its content has changed.
 func (n *Node) storeServers() error {
 	n.storedMu.Lock()
 	defer n.storedMu.Unlock()
 
 	old := n.stored.Load()
-	updated := *old
-	updated.ID = n.id
-	if n.CaughtUp() {
-		updated.Others = map[string]string{}
-		updated.New = false
-		for _, s := range n.Servers() {
-			if s.Voter && s.Site != n.cfg.Site {
-				updated.Others[s.Site] = s.Addr
-			}
-		}
-		updated.Growing = n.isGrowing(updated.Others)
-		updated.Fabric = n.fabricAddressesOf(updated.Others)
-	} else if old.ID == "" {
-		// There is no file yet. If there is no log either, the member is new. Otherwise write nothing until
-		// the member has caught up, because a file without other voters would describe a group of one.
-		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		updated.New = true
-	}
+	updated := n.serversToStore(*old)
 	if updated.equal(*old) {
 		return nil
 	}
@@ -136,6 +118,37 @@ func (n *Node) storeServers() error {
 	}
 	n.stored.Store(&updated)
 	return nil
+}
+
+// serversToStore returns what serversFile should contain now. stored is its current content.
+func (n *Node) serversToStore(stored storedServers) storedServers {
+	if n.CaughtUp() {
+		others := map[string]string{}
+		for _, s := range n.Servers() {
+			if s.Voter && s.Site != n.cfg.Site {
+				others[s.Site] = s.Addr
+			}
+		}
+		return storedServers{
+			ID:      n.id,
+			Others:  others,
+			Growing: n.isGrowing(others),
+			Fabric:  n.fabricAddressesOf(others),
+		}
+	}
+
+	// Until this member has caught up, its log may name the voters of long ago. So keep the stored ones.
+	if stored.isMissing() {
+		_, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db"))
+		isNewMember := errors.Is(err, fs.ErrNotExist)
+		if !isNewMember {
+			// Write no file yet, because a file without other voters would describe a group of one.
+			return stored
+		}
+		stored.New = true
+	}
+	stored.ID = n.id
+	return stored
 }
 
 // fabricAddressesOf returns the fabric addresses that the catalog has for some voters. voters is keyed by
@@ -185,32 +198,23 @@ func Repair(cfg Config) (incarnation string, err error) {
 	stored := readServers(cfg.DataDir)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 
-	logErr := raftio.Check(dir, logContent)
+	logErr := checkRaftLog(dir, stored.canReplaceLog(&cfg), log)
 	if logErr == nil {
-		// The log is readable, but may have lost its last write. Such a log is replaced if that is possible, and
-		// used with a warning otherwise.
-		logErr = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db"))
-		if logErr != nil && !stored.canReplaceLog(&cfg) {
-			log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists",
-				"error", logErr)
-			logErr = nil
+		if cfg.Incarnation != "" {
+			return cfg.Incarnation, nil
 		}
+		return recoverIncarnation(cfg.Site, dir, stored.ID), nil
 	}
 
 	// If the directory can't be read, it counts as having no snapshots.
 	snapshots, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
-	missing := errors.Is(logErr, fs.ErrNotExist)
+	logIsMissing := errors.Is(logErr, fs.ErrNotExist)
+	logIsDamaged := errors.Is(logErr, boltfile.ErrDamaged)
 	switch {
-	case logErr == nil && cfg.Incarnation != "":
-		// The log is intact, and its incarnation is known.
-		return cfg.Incarnation, nil
-	case logErr == nil:
-		// The log is intact, and only the incarnation is lost.
-		return recoverIncarnation(cfg.Site, dir, stored.ID), nil
-	case missing && stored.ID == "" && len(snapshots) == 0:
+	case logIsMissing && stored.isMissing() && len(snapshots) == 0:
 		// The data directory is new.
 		return randomID(), nil
-	case !missing && !errors.Is(logErr, boltfile.ErrDamaged):
+	case !logIsMissing && !logIsDamaged:
 		// The error is not damage. For example, a newer version has written the log.
 		return "", logErr
 	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
@@ -227,6 +231,22 @@ func Repair(cfg Config) (incarnation string, err error) {
 	}
 	log.Warn("the raft log was moved aside, and this agent gets the catalog again", "error", logErr)
 	return randomID(), nil
+}
+
+// checkRaftLog returns an error if the log in dir should not be used. A readable log may still have lost its
+// last write. Such a log is rejected if it can be replaced, and is otherwise accepted with a warning.
+func checkRaftLog(dir string, canReplace bool, log *slog.Logger) error {
+	if err := raftio.Check(dir, logContent); err != nil {
+		return err
+	}
+
+	err := boltfile.CheckLastWrite(filepath.Join(dir, "raft.db"))
+	if err != nil && !canReplace {
+		log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists",
+			"error", err)
+		return nil
+	}
+	return err
 }
 
 // recoverIncarnation returns the incarnation that belongs to the intact log in dir, or a new one if that is

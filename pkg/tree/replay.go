@@ -42,8 +42,8 @@ func (n *Node) CaughtUp() bool {
 	return true
 }
 
-// hasJoined reports whether a raft configuration lists this member as a voter. A standby never gets a vote, so
-// it only needs to be listed.
+// hasJoined reports whether a raft configuration lists this member as a voter. A standby, a spare member at
+// another place, never gets a vote, so it only needs to be listed.
 func (n *Node) hasJoined(conf raft.Configuration) bool {
 	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool {
 		if s.ID != n.id {
@@ -66,23 +66,31 @@ func (n *Node) LogRead() bool {
 		return false
 	}
 
-	// Look for a command among the entries that are not applied yet. Other entries don't count, because they do
-	// not change the catalog. The log may have become shorter since the start, if its end was never committed.
 	applied := n.fsm.appliedIndex()
+	// The log may have become shorter since the start, if its end was never committed.
 	last := min(n.lastIndexAtStart, r.LastIndex())
-	for i := last; i > applied; i-- {
-		var entry raft.Log
-		err := disk.GetLog(i, &entry)
-		if errors.Is(err, raft.ErrLogNotFound) {
-			break // a snapshot has replaced this entry and the earlier ones
-		}
-		if err != nil || entry.Type == raft.LogCommand {
-			return false
-		}
+	if mayHaveCommand(disk, applied+1, last) {
+		return false
 	}
 
 	n.fsm.logRead.Store(true)
 	return true
+}
+
+// mayHaveCommand reports whether one of the log entries from first to last, inclusive, is a command or can't be
+// read. Only commands change the catalog.
+func mayHaveCommand(log raft.LogStore, first, last uint64) bool {
+	for i := last; i >= first; i-- {
+		var entry raft.Log
+		err := log.GetLog(i, &entry)
+		if errors.Is(err, raft.ErrLogNotFound) {
+			return false // a snapshot has replaced this entry and the earlier ones
+		}
+		if err != nil || entry.Type == raft.LogCommand {
+			return true
+		}
+	}
+	return false
 }
 
 // CatalogToSave returns the newest catalog that this member can provide for a restore.
@@ -93,11 +101,10 @@ func (n *Node) LogRead() bool {
 func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
 	r := n.raft.Load()
 	disk := n.disk.Load()
-	// A member that follows a leader has the newest catalog in memory. A standby notices the loss of its leader
-	// only late, so it never relies on having one.
-	followsLeader := n.LogRead() && n.Roster().Root != "" && !n.cfg.Standby
+	isUpToDate := n.isKeptUpToDate()
 	snap, applied := n.fsm.snapshotWithIndex()
-	if r == nil || disk == nil || followsLeader {
+	isRunning := r != nil && disk != nil
+	if !isRunning || isUpToDate {
 		return snap, nil
 	}
 
@@ -112,6 +119,17 @@ func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
 	return snap, nil
 }
 
+// isKeptUpToDate reports whether this member has read its log and has a leader, so that the catalog in memory
+// is its newest one.
+func (n *Node) isKeptUpToDate() bool {
+	if !n.LogRead() {
+		return false
+	}
+	// A standby notices the loss of its leader only late, so it never relies on having one.
+	hasLeader := n.Roster().Root != ""
+	return hasLeader && !n.cfg.Standby
+}
+
 // replayOnCopy applies the log entries from first to last, inclusive, to a copy of a catalog, and returns the
 // copy.
 func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64) (*catalog.Snapshot, error) {
@@ -124,8 +142,10 @@ func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64)
 		return nil, err
 	}
 
-	var end raft.Log
-	if err := log.GetLog(last, &end); err != nil {
+	// A new leader may replace entries during the loop. It then also replaces the last entry, with one of another
+	// term. So the last entry is read before the loop, and again at its end.
+	var lastBefore raft.Log
+	if err := log.GetLog(last, &lastBefore); err != nil {
 		return nil, err
 	}
 	for index := first; index <= last; index++ {
@@ -133,10 +153,7 @@ func replayOnCopy(snap *catalog.Snapshot, log raft.LogStore, first, last uint64)
 		if err := log.GetLog(index, &entry); err != nil {
 			return nil, err
 		}
-
-		// Fail if a new leader has replaced entries during this loop. Such a leader also replaces the last
-		// entry, whose term then differs from the term that was read before the loop.
-		if index == last && entry.Term != end.Term {
+		if index == last && entry.Term != lastBefore.Term {
 			return nil, errors.New("a new leader has changed the log; try again")
 		}
 

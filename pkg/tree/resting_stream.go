@@ -67,6 +67,7 @@ func (r *restingSender) shorten(heartbeat *treev1.Heartbeat) *treev1.Heartbeat {
 		return nil
 	}
 
+	// Only a pause that has run out is doubled. A heartbeat that is sent early for its news leaves it as it is.
 	if isDue {
 		r.doublePause()
 	}
@@ -96,6 +97,7 @@ func (r *restingSender) omitKnownKeys(heartbeat *treev1.Heartbeat) {
 	if heartbeat.Trust == nil {
 		return
 	}
+	// Trust has two parts: Document is the list of signing keys, and Newest is headquarters' newest revision.
 	if string(heartbeat.Trust.Document) == r.signingKeys {
 		heartbeat.Trust = &treev1.Trust{Newest: heartbeat.Trust.Newest}
 		return
@@ -169,28 +171,41 @@ type acknowledger struct {
 // next returns the acknowledgement to send now. On a resting stream, it returns nil if nothing has changed,
 // and leaves out an unchanged position. It records the result as sent, so the caller must send it.
 func (k *acknowledger) next() *treev1.Ack {
+	ack := k.completeAck()
+	isResting := k.client.heartbeatPause.Load() > 0
+	if isResting && k.mayOmit(ack) {
+		return nil
+	}
+
+	previous := k.last
+	k.last = ack
+	k.sentAt = time.Now()
+	if isResting && proto.Equal(ack.Position, previous.GetPosition()) {
+		return &treev1.Ack{Heartbeat: ack.Heartbeat, Children: ack.Children}
+	}
+	return ack
+}
+
+// completeAck returns an acknowledgement with all its fields.
+func (k *acknowledger) completeAck() *treev1.Ack {
 	l := k.client.leader
 	l.mu.Lock()
 	children := uint32(len(l.children))
 	l.mu.Unlock()
-	ack := &treev1.Ack{
+
+	return &treev1.Ack{
 		Position:  l.node.Catalog().Position(),
 		Heartbeat: k.client.lastHeartbeat.Load(),
 		Children:  children,
 	}
+}
 
+// mayOmit reports whether a resting stream can do without an acknowledgement.
+func (k *acknowledger) mayOmit(ack *treev1.Ack) bool {
+	if !proto.Equal(ack, k.last) {
+		return false
+	}
 	// An unchanged acknowledgement is still sent if the parent's heartbeat is late. The heartbeat may be waiting
 	// behind a large message, and the parent must not take this child for dead.
-	isResting := k.client.heartbeatPause.Load() > 0
-	last := k.last
-	if isResting && proto.Equal(ack, last) && time.Since(k.sentAt) < k.client.overdueAfter() {
-		return nil
-	}
-
-	k.last = ack
-	k.sentAt = time.Now()
-	if isResting && proto.Equal(ack.Position, last.GetPosition()) {
-		return &treev1.Ack{Heartbeat: ack.Heartbeat, Children: children}
-	}
-	return ack
+	return time.Since(k.sentAt) < k.client.overdueAfter()
 }

@@ -109,7 +109,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 	epoch := randomID()
 	state := n.newRecovery(saved)
 	if !saved.Founded() { // the catalog comes from a group below
-		// The iterator fills state.Held. That is in time, because only the last part of the restore has state.
+		// Reading these records also adds to state. That is in time, because state is written with the last
+		// part, after all records.
 		records = n.adoptedRecords(saved, records, state)
 	}
 	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{
@@ -132,16 +133,8 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		return nil, err
 	}
 
-	// Mark the settings as coming from the saved catalog, and end the phase of loading. Skip both if the
-	// catalog has no Recovery: a member then has an older agent, and the restore is already finished.
-	if n.Catalog().Recovery() != nil {
-		err := l.restoreOrigins(ctx, actor, saved)
-		if err == nil {
-			err = l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) { r.Phase = phase })
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%w: the restore may not be complete, so repeat it: %v", ErrUnknownOutcome, err)
-		}
+	if err := l.endLoading(ctx, actor, saved, phase); err != nil {
+		return nil, fmt.Errorf("%w: the restore may not be complete, so repeat it: %v", ErrUnknownOutcome, err)
 	}
 
 	return &catalogv1.Position{
@@ -149,6 +142,20 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		Revision: saved.Position().GetRevision(),
 		Sum:      saved.Position().GetSum(),
 	}, nil
+}
+
+// endLoading marks the settings as coming from the saved catalog, and moves the Recovery to the next phase.
+func (l *leadership) endLoading(
+	ctx context.Context, actor string, saved *catalog.Snapshot, next catalogv1.Recovery_Phase,
+) error {
+	// The catalog stores no Recovery while a member has an older agent. The restore is then already finished.
+	if l.node.Catalog().Recovery() == nil {
+		return nil
+	}
+	if err := l.restoreOrigins(ctx, actor, saved); err != nil {
+		return err
+	}
+	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) { r.Phase = next })
 }
 
 // commitRestoreParts commits the parts of a restore one after the other, because each builds on the previous
@@ -203,9 +210,11 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 
 	// If the catalog was saved at headquarters, its members are the former headquarters. Store their
 	// addresses, because the restore must not finish while the former headquarters still answers.
-	for _, m := range saved.Members() {
-		if saved.Founded() && !isWildcard(m.GetFabricAddress()) {
-			state.FormerAddresses = append(state.FormerAddresses, m.GetFabricAddress())
+	if saved.Founded() {
+		for _, m := range saved.Members() {
+			if !isWildcard(m.GetFabricAddress()) {
+				state.FormerAddresses = append(state.FormerAddresses, m.GetFabricAddress())
+			}
 		}
 	}
 	state.FormerAddresses = slices.Compact(slices.Sorted(slices.Values(state.FormerAddresses)))
@@ -218,17 +227,13 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 func (n *Node) adoptedRecords(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], state *catalogv1.Recovery,
 ) iter.Seq2[*catalogv1.Record, error] {
-	var keys *trust.Document
-	if n.cfg.Trust.Signing != nil {
-		if _, signed, err := n.cfg.Trust.Signing(); err == nil {
-			// An error is ignored here, because the site's status reports keys that can't be used.
-			keys, _ = trust.OpenDocument(n.cfg.Trust.Roots, signed)
-		}
-	}
+	keys := n.configuredSigningKeys()
+	// The first iteration, the trial, verifies all records. The second one need not do that again.
+	mustVerify := keys != nil
 
 	return func(yield func(*catalogv1.Record, error) bool) {
 		for rec, err := range records {
-			if err == nil && keys != nil && keys.Names(rec.GetSignature().GetKeyId()) {
+			if err == nil && mustVerify {
 				err = n.verifyAdopted(keys, rec)
 			}
 			holdRepository(state, saved, rec)
@@ -236,16 +241,33 @@ func (n *Node) adoptedRecords(
 				return
 			}
 		}
-
-		// The first iteration, the trial, has verified all records. The second one need not do that again.
-		keys = nil
+		mustVerify = false
 	}
+}
+
+// configuredSigningKeys returns the list of signing keys from this member's configuration, or nil if it has no
+// usable one. Errors are ignored, because the site's status reports keys that can't be used.
+func (n *Node) configuredSigningKeys() *trust.Document {
+	if n.cfg.Trust.Signing == nil {
+		return nil
+	}
+	_, signed, err := n.cfg.Trust.Signing()
+	if err != nil {
+		return nil
+	}
+	keys, _ := trust.OpenDocument(n.cfg.Trust.Roots, signed)
+	return keys
 }
 
 // verifyAdopted returns an error if the signature of a record is forged, for this group or for any group to
 // which the record gives a staged image (its Releases). It ignores other reasons why a signature can't be
 // verified.
 func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error {
+	hasKnownKey := keys.Names(rec.GetSignature().GetKeyId())
+	if !hasKnownKey {
+		return nil
+	}
+
 	groups := []string{n.cfg.Group}
 	for _, release := range rec.GetReleases() {
 		groups = append(groups, release.GetGroups()...)
@@ -381,66 +403,73 @@ func restoreParts(
 	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], settings []*catalogv1.Change,
 	headquarters string, newValues *catalogv1.RestoreCatalog,
 ) iter.Seq2[*catalogv1.Change, error] {
-	id := newValues.GetId()
 	return func(yield func(*catalogv1.Change, error) bool) {
-		// emit yields a value, unless the consumer has stopped or an error was yielded.
-		stopped := false
-		emit := func(c *catalogv1.Change, err error) {
-			if !stopped {
-				wantsMore := yield(c, err)
-				stopped = !wantsMore || err != nil
-			}
-		}
-
-		// part is the part that is being filled. items counts its groups, records and rollouts, and size their
-		// bytes.
-		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
-		items := 0
-		size := 0
-
-		// partFor returns the part to which the caller must add item. If the current part is full, it is emitted,
-		// and a new one begins.
-		partFor := func(item proto.Message) *catalogv1.RestoreCatalog {
-			itemSize := proto.Size(item)
-			isFull := items == maxRestoreItems || size+itemSize > maxRestoreBytes
-			if items > 0 && isFull {
-				emit(restoreChange(part), nil)
-				part = &catalogv1.RestoreCatalog{Id: id}
-				items = 0
-				size = 0
-			}
-			items++
-			size += itemSize
-			return part
-		}
+		s := &partSplitter{yield: yield, part: &catalogv1.RestoreCatalog{Id: newValues.GetId(), Begin: true}}
 
 		for g := range saved.Groups() {
 			if grouppath.Below(g.GetPath(), headquarters) {
-				p := partFor(g)
-				p.Groups = append(p.Groups, g)
+				s.makeRoomFor(g)
+				s.part.Groups = append(s.part.Groups, g)
 			}
 		}
 		for rec, err := range records {
-			if err != nil || stopped {
-				emit(nil, err) // does nothing if the consumer has stopped
+			if s.stopped {
+				return
+			}
+			if err != nil {
+				yield(nil, err)
 				return
 			}
 			if rec.GetSignature() != nil {
 				rec = catalog.WithSignature(rec, nil) // headquarters signs it again when it sends it
 			}
-			p := partFor(rec)
-			p.Records = append(p.Records, rec)
+			s.makeRoomFor(rec)
+			s.part.Records = append(s.part.Records, rec)
 		}
 		for _, r := range saved.Rollouts() {
-			p := partFor(r)
-			p.Rollouts = append(p.Rollouts, r)
+			s.makeRoomFor(r)
+			s.part.Rollouts = append(s.part.Rollouts, r)
 		}
 
-		completeLastPart(part, saved, headquarters, newValues)
-		emit(restoreChange(part), nil)
+		completeLastPart(s.part, saved, headquarters, newValues)
+		s.emit(restoreChange(s.part))
 		for _, c := range settings {
-			emit(c, nil)
+			s.emit(c)
 		}
+	}
+}
+
+// partSplitter fills the parts of a restore, and yields each part when it is full.
+type partSplitter struct {
+	yield func(*catalogv1.Change, error) bool
+	// stopped is set once yield has returned false.
+	stopped bool
+
+	// part is the part that is being filled. items counts its groups, records and rollouts, and size their bytes.
+	part  *catalogv1.RestoreCatalog
+	items int
+	size  int
+}
+
+// makeRoomFor counts an item that the caller is about to add to s.part. If the item does not fit, it first
+// emits that part and begins a new one.
+func (s *partSplitter) makeRoomFor(item proto.Message) {
+	itemSize := proto.Size(item)
+	isFull := s.items == maxRestoreItems || s.size+itemSize > maxRestoreBytes
+	if s.items > 0 && isFull {
+		s.emit(restoreChange(s.part))
+		s.part = &catalogv1.RestoreCatalog{Id: s.part.Id}
+		s.items = 0
+		s.size = 0
+	}
+	s.items++
+	s.size += itemSize
+}
+
+// emit yields a change, unless the consumer has stopped.
+func (s *partSplitter) emit(c *catalogv1.Change) {
+	if !s.stopped {
+		s.stopped = !s.yield(c, nil)
 	}
 }
 

@@ -25,23 +25,33 @@ func (n *Node) pauseForParents(ctx context.Context, d time.Duration, endOnReconn
 	waitCtx, stop := context.WithTimeout(ctx, d)
 	defer stop()
 	for _, addr := range n.cfg.Parents {
-		conn, _ := n.cfg.Dial(waitCtx, addr) // the next attempt to attach reports an error
-		client, ok := conn.(*grpc.ClientConn)
-		if !ok || client == nil || client.GetState() != connectivity.TransientFailure {
-			continue
+		if conn := n.failedConnection(waitCtx, addr); conn != nil {
+			go callOnReconnect(waitCtx, conn, stop)
 		}
-
-		// End the pause early when this connection works again. The goroutine ends with waitCtx.
-		go func() {
-			changed := client.WaitForStateChange(waitCtx, connectivity.TransientFailure)
-			if changed && client.GetState() == connectivity.Ready {
-				stop()
-			}
-		}()
 	}
 
 	<-waitCtx.Done()
 	return ctx.Err() == nil
+}
+
+// failedConnection returns the gRPC connection to addr if its last attempt to connect has failed, and otherwise
+// nil.
+func (n *Node) failedConnection(ctx context.Context, addr string) *grpc.ClientConn {
+	dialed, _ := n.cfg.Dial(ctx, addr) // the next attempt to attach reports an error
+	conn, _ := dialed.(*grpc.ClientConn)
+	if conn == nil || conn.GetState() != connectivity.TransientFailure {
+		return nil
+	}
+	return conn
+}
+
+// callOnReconnect waits until a failed connection changes its state or ctx ends. It calls reconnected if the
+// connection then works.
+func callOnReconnect(ctx context.Context, conn *grpc.ClientConn, reconnected func()) {
+	changed := conn.WaitForStateChange(ctx, connectivity.TransientFailure)
+	if changed && conn.GetState() == connectivity.Ready {
+		reconnected()
+	}
 }
 
 // firstPauseDivisor is the ratio of a backoff's limit to its first pause.

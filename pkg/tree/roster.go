@@ -215,11 +215,7 @@ type identifiedLeader struct {
 	site, raftAddr, fabricAddr string
 }
 
-// makeRoster computes the group's current roster, and chooses the carrier.
-//
-// The carrier is the leader if its registry works. Otherwise it is the first member by name whose registry
-// works. If no registry works, substituteCarrier chooses. A group without any registry only passes content on,
-// and its carrier is the leader.
+// makeRoster computes the group's current roster.
 func (l *leadership) makeRoster() *treev1.Roster {
 	n := l.node
 	roster := &treev1.Roster{
@@ -232,22 +228,41 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	}
 	roster.KnownParents = n.routesTo(known.Parent)
 	roster.KnownFallbacks = n.routesTo(known.Fallback)
+	l.addMembersAndCarrier(roster)
+	roster.Checksums, roster.Split = l.majorityChecksums()
+	return roster
+}
 
-	// A standby is never a source of content. Other witnesses are sources only in a group that has no registry
-	// at all.
-	connected := slices.DeleteFunc(l.connectedMembers(), (*catalogv1.Member).GetStandby)
-	onlyForwards := hasOnlyWitnesses(connected) && hasOnlyWitnesses(n.Catalog().Members())
+// contentSources returns the connected members from which content can be fetched, ordered by site. These are
+// the members with a registry. A group without any registry only passes content on. Its sources are then its
+// witnesses, the members without a registry, and onlyForwards is true.
+func (l *leadership) contentSources() (sources []*catalogv1.Member, onlyForwards bool) {
+	// A standby, a spare member at another place, is never a source.
+	isStandby := func(m *catalogv1.Member) bool { return m.GetStandby() }
+	connected := slices.DeleteFunc(l.connectedMembers(), isStandby)
+	onlyForwards = hasOnlyWitnesses(connected) && hasOnlyWitnesses(l.node.Catalog().Members())
+
+	for _, m := range connected {
+		if m.RegistryType == "" {
+			continue // it is not known whether the member has a registry
+		}
+		if m.RegistryType != health.Witness || onlyForwards {
+			sources = append(sources, m)
+		}
+	}
+	return sources, onlyForwards
+}
+
+// addMembersAndCarrier sets Members, Senders and Carrier in a roster.
+//
+// The carrier is the leader if it can provide content. Otherwise it is the first member by name that can. If
+// no member can, substituteCarrier chooses.
+func (l *leadership) addMembersAndCarrier(roster *treev1.Roster) {
+	sources, onlyForwards := l.contentSources()
 
 	var working, failing []*treev1.ParentMember
 	var substituteCarriers []string
-	for _, m := range connected {
-		if m.RegistryType == "" {
-			continue
-		}
-		if m.RegistryType == health.Witness && !onlyForwards {
-			continue
-		}
-
+	for _, m := range sources {
 		entry := &treev1.ParentMember{Site: m.Site, FabricAddress: m.FabricAddress, Shared: m.Shared}
 		siteHealth, isConnected := l.table.Site(m.Site)
 		if isConnected && siteHealth.GetSending() {
@@ -258,7 +273,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 		if registryWorks || onlyForwards {
 			entry.Well = true // the member can provide content
 			working = append(working, entry)
-			if roster.Carrier == "" || m.Site == n.cfg.Site {
+			if roster.Carrier == "" || m.Site == l.node.cfg.Site {
 				roster.Carrier = m.Site
 			}
 		} else {
@@ -273,8 +288,6 @@ func (l *leadership) makeRoster() *treev1.Roster {
 		roster.Carrier = l.substituteCarrier(substituteCarriers)
 	}
 	roster.Members = append(working, failing...)
-	roster.Checksums, roster.Split = l.majorityChecksums()
-	return roster
 }
 
 // substituteCarrier returns the carrier for a group in which no registry works. The group still needs one,
@@ -284,6 +297,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 // The last carrier keeps its role if possible, so that a registry that fails again and again does not move the
 // transfers to another member. The second choice is the leader.
 func (l *leadership) substituteCarrier(failing []string) string {
+	// If this term has had no carrier yet, use the one from the last roster that this member knows.
 	last := cmp.Or(l.roster.Load().GetCarrier(), l.node.lastRoster.Load().GetCarrier())
 	for _, site := range []string{last, l.node.cfg.Site} {
 		if slices.Contains(failing, site) {

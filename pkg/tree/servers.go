@@ -63,8 +63,10 @@ func (n *Node) Replaced(ctx context.Context) (out []string) {
 		}
 	}
 
-	for id, currentIncarnation := range n.askIncarnations(ctx, voters) {
-		if site, incarnation := splitID(id); currentIncarnation != "" && currentIncarnation != incarnation {
+	for id, reported := range n.askIncarnations(ctx, voters) {
+		site, expected := splitID(id)
+		hasAnswered := reported != ""
+		if hasAnswered && reported != expected {
 			out = append(out, site)
 		}
 	}
@@ -87,8 +89,9 @@ func (n *Node) unreachableServers(ctx context.Context, servers []raft.Server) (o
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	for id, currentIncarnation := range n.askIncarnations(ctx, servers) {
-		if site, incarnation := splitID(id); currentIncarnation != incarnation {
+	for id, reported := range n.askIncarnations(ctx, servers) {
+		// A server that has not answered has reported "", which differs too.
+		if site, expected := splitID(id); reported != expected {
 			out = append(out, site)
 		}
 	}
@@ -109,14 +112,11 @@ func (n *Node) askIncarnations(ctx context.Context, servers []raft.Server) map[r
 		}
 		wg.Go(func() {
 			site, _ := splitID(s.ID)
-			answer, err := n.identifyAt(ctx, n.addressOf(s), site)
+			answer, _ := n.identifyAt(ctx, n.addressOf(s), site) // the answer is nil after an error
 
 			mu.Lock()
 			defer mu.Unlock()
-			out[s.ID] = ""
-			if err == nil {
-				out[s.ID] = answer.GetIncarnation()
-			}
+			out[s.ID] = answer.GetIncarnation()
 		})
 	}
 
@@ -155,12 +155,15 @@ func isServerOf(s raft.Server, site string) bool {
 // countServers returns the number of servers in raft's configuration, and how many of them have a vote.
 func (l *leadership) countServers() (servers, voters int, err error) {
 	all, err := l.servers()
+	if err != nil {
+		return 0, 0, err
+	}
 	for _, s := range all {
 		if s.Suffrage == raft.Voter {
 			voters++
 		}
 	}
-	return len(all), voters, err
+	return len(all), voters, nil
 }
 
 // serverID returns the raft server ID of a site. incarnation is the random ID of the site's data directory, so

@@ -50,21 +50,22 @@ func ownValues(snap *catalog.Snapshot) *catalogv1.GroupValues {
 func (a *attachClient) applyHeadquartersSettings(ctx context.Context, before *catalog.Snapshot) error {
 	n := a.leader.node
 	snap := n.Catalog()
+	// Snapshots share the same pointer for as long as the documents are not replaced.
 	if snap.GroupConfigs() == before.GroupConfigs() {
 		return nil
 	}
 
+	stored := snap.Settings()
+	settings := cmp.Or(n.wantedSettings(snap), stored)
 	// The leader's reconcile loop stores the same settings, and may have been faster. It also reports if the
 	// catalog refuses them, so the result of the change is ignored here.
-	settings := n.wantedSettings(snap)
-	if settings == nil || proto.Equal(settings, snap.Settings()) {
-		settings = snap.Settings()
-	} else {
+	if !proto.Equal(settings, stored) {
 		if _, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{setSettings(settings)}); err != nil {
 			return fmt.Errorf("storing the settings from headquarters: %w", err)
 		}
 	}
 
+	// A new group had no stored settings, and so has attached with the configured ones.
 	previous := cmp.Or(before.Settings(), n.cfg.Settings)
 	if !proto.Equal(settings.GetSubscribe(), previous.GetSubscribe()) {
 		return fmt.Errorf("%w: headquarters has changed the group's subscription", errAttachAgain)
@@ -82,8 +83,8 @@ func setSettings(s *catalogv1.GroupSettings) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_SetSettings{SetSettings: &catalogv1.SetSettings{Settings: s}}}
 }
 
-// settingsAt returns the settings without the fields that are unknown at a feature level. It does not modify
-// s.
+// settingsAt returns the settings without the fields that a group can't store at a feature level. The level
+// says which features all its members support. It does not modify s.
 func settingsAt(s *catalogv1.GroupSettings, level uint32) *catalogv1.GroupSettings {
 	if s == nil || level >= feature.Lifecycle {
 		return s
