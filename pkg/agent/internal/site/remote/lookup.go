@@ -40,7 +40,23 @@ func (l *Lookup) IsSilent() bool {
 // IsAgentSilent reports whether the member's agent did not answer. If only its registry fails, the agent
 // attaches a cause to the error.
 func (l *Lookup) IsAgentSilent() bool {
-	return l.IsSilent() && !route.HasCause(l.Err, func(*treev1.Trouble) bool { return true })
+	anyCause := func(*treev1.Trouble) bool { return true }
+	return l.IsSilent() && !route.HasCause(l.Err, anyCause)
+}
+
+// mayBeTemporary reports whether the lookup has failed in a way that may be over at the next attempt.
+func (l *Lookup) mayBeTemporary() bool {
+	switch {
+	case l.Err == nil:
+		return false
+	case l.IsSilent():
+		return true
+	case status.Code(l.Err) == codes.InvalidArgument:
+		return false // the member is too old for lookups
+	case route.HasCause(l.Err, causes.LastsForImage):
+		return false // the cause lasts until a person acts
+	}
+	return true // such as the refusal of a member that has lost its data
 }
 
 // LookUpAt asks another member what its registry serves under a ref. It uses a publish request with the field
@@ -80,19 +96,12 @@ func (r *Registries) LookUpAtAll(ctx context.Context, ref catalog.Ref, actor str
 func (r *Registries) FindAtOtherMaster(
 	ctx context.Context, repo, digest string,
 ) (_ catalog.Target, unanswered error) {
+	// A lookup needs a ref. The ref of a pin names an image by its digest.
 	for _, lookup := range r.LookUpAtAll(ctx, catalog.PinRef(repo, digest), access.Local) {
 		if lookup.Answer.GetTarget() != nil {
 			return catalog.Target{Descriptor: lookup.Answer.GetTarget(), Referrers: lookup.Answer.GetReferrers()}, nil
 		}
-
-		// An error is final if the member is too old for lookups, or if its cause lasts until a person acts. Any other
-		// error may be temporary, such as the refusal of a member that has lost its data.
-		isFinal := false
-		if !lookup.IsSilent() {
-			isTooOld := status.Code(lookup.Err) == codes.InvalidArgument
-			isFinal = isTooOld || route.HasCause(lookup.Err, causes.LastsForImage)
-		}
-		if lookup.Err != nil && !isFinal {
+		if lookup.mayBeTemporary() {
 			unanswered = lookup.Err
 		}
 	}

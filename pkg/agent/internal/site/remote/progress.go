@@ -49,11 +49,13 @@ func (r *Registries) reportedState(ref catalog.Ref, site string) *adminv1.WhereR
 
 	where := &adminv1.WhereResponse{Revision: record.GetRevision()}
 	for _, health := range view.Sites {
-		if health.GetSite() != site || health.GetRegistryType() == "none" {
+		hasRegistry := health.GetRegistryType() != "none"
+		if health.GetSite() != site || !hasRegistry {
 			continue
 		}
-		report := fabric.ReportOf(status.ReportFor(view, health), ref)
-		state := fabric.AtWithReport(report, ref, record).SiteRef()
+		reporter := status.ReportFor(view, health)
+		verdict := fabric.AtWithReport(fabric.ReportOf(reporter, ref), ref, record)
+		state := verdict.SiteRef()
 		state.Site = site // the report may come from another member that stands in for the site
 		where.Sites = append(where.Sites, state)
 	}

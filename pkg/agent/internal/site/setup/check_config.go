@@ -87,11 +87,13 @@ func warnAuthority(cfg *config.Config) []config.Warning {
 	}
 
 	_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
-	_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
 	if err == nil {
 		return nil
 	}
-	if errors.Is(statErr, fs.ErrNotExist) && len(cfg.Raft.Members) >= 2 {
+
+	_, statErr := os.Stat(filepath.Join(dir, identity.CACertFile))
+	hasOtherMembers := len(cfg.Raft.Members) >= 2
+	if errors.Is(statErr, fs.ErrNotExist) && hasOtherMembers {
 		return nil // another member sends a copy of the authority
 	}
 

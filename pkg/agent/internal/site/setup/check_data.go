@@ -31,19 +31,27 @@ func CheckData(dataDir, site string, foundsGroup bool) error {
 		return nil
 	}
 
+	if len(members) == 0 {
+		return nil // no site has used the directory
+	}
+
 	// owner is the site whose data this is. It is empty if the raft log does not list the store's incarnation.
 	owner := members[incarnation]
-	if len(members) == 0 || owner == site {
+	if owner == site {
 		return nil
 	}
 
-	// Accept the directory if the site joins a group, and the raft log has other members that may admit it
-	// again.
-	mayBeAdmitted := owner == "" || len(members) > 1
-	if !foundsGroup && mayBeAdmitted {
+	// A site that joins a group can use the directory if the raft log has other members, which may admit it.
+	isOwnerOnlyMember := owner != "" && len(members) == 1
+	if !foundsGroup && !isOwnerOnlyMember {
 		return nil
 	}
+	return foreignDataError(dataDir, site, owner, members)
+}
 
+// foreignDataError returns the error for a data directory that another site has used. owner is that site, or ""
+// if only the members of its group are known.
+func foreignDataError(dataDir, site, owner string, members map[string]string) error {
 	var formerUser, siteAdvice string
 	if owner != "" {
 		formerUser = "site " + owner

@@ -48,19 +48,12 @@ func LoadRegistryAccess(
 	}
 
 	if settings.TLS.Cert != "" {
-		parsePair := func(contents [][]byte) (*tls.Certificate, error) {
-			cert, err := tls.X509KeyPair(contents[0], contents[1])
-			return &cert, err
-		}
-		pair, err := files.NewReloaded(log, parsePair, settings.TLS.Cert, settings.TLS.Key)
+		pair, err := files.NewReloaded(log, parseCertAndKey, settings.TLS.Cert, settings.TLS.Key)
 		if err != nil {
 			return result, fmt.Errorf("loading registry.tls: %w", err)
 		}
 		result.Cert = pair.Get
-		result.TLS = &tls.Config{
-			MinVersion:     tls.VersionTLS12,
-			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return pair.Get(), nil },
-		}
+		result.TLS = serverTLS(pair.Get)
 	}
 
 	if !settings.Auth.Enabled() {
@@ -70,13 +63,10 @@ func LoadRegistryAccess(
 	if id != nil {
 		// Without registry.tls, the registry uses the certificate that the fabric has issued.
 		if result.TLS == nil {
-			result.TLS = &tls.Config{
-				MinVersion: tls.VersionTLS12,
-				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-					cert, _ := id.RegistryCertificate()
-					return cert, nil
-				},
-			}
+			result.TLS = serverTLS(func() *tls.Certificate {
+				cert, _ := id.RegistryCertificate()
+				return cert
+			})
 		}
 
 		// A client certificate is optional, and the handshake does not verify it. certificateUser does.
@@ -86,20 +76,36 @@ func LoadRegistryAccess(
 			if err != nil {
 				return err
 			}
-
-			action := access.Action{Verb: access.View, Group: cfg.Group}
-			if push {
-				action.Verb = access.Publish
-				action.Repositories = []string{repository}
-			}
 			roles, err := accessTable(cs, push)
 			if err != nil {
 				return err
 			}
-			return access.Check(roles, user, action)
+			return access.Check(roles, user, registryAction(cfg.Group, repository, push))
 		}
 	}
 	return result, CheckUsers(settings.Auth.Htpasswd)
+}
+
+// parseCertAndKey parses the contents of two files: a certificate and its key.
+func parseCertAndKey(contents [][]byte) (*tls.Certificate, error) {
+	cert, err := tls.X509KeyPair(contents[0], contents[1])
+	return &cert, err
+}
+
+// serverTLS returns the TLS settings of a server that calls currentCert for each handshake.
+func serverTLS(currentCert func() *tls.Certificate) *tls.Config {
+	return &tls.Config{
+		MinVersion:     tls.VersionTLS12,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return currentCert(), nil },
+	}
+}
+
+// registryAction returns the action that a user's roles must allow for a push or a pull.
+func registryAction(group, repository string, push bool) access.Action {
+	if push {
+		return access.Action{Verb: access.Publish, Group: group, Repositories: []string{repository}}
+	}
+	return access.Action{Verb: access.View, Group: group}
 }
 
 // openSinceKey is the store's key for the result of RegistryOpenSince.

@@ -60,15 +60,20 @@ func isReadableByAll(file string) bool {
 	}
 
 	const othersRead, othersExecute os.FileMode = 0o004, 0o001
-	for neededBit := othersRead; ; neededBit = othersExecute {
-		info, err := os.Stat(path)
-		if err != nil || info.Mode().Perm()&neededBit == 0 {
+	if !hasPermission(path, othersRead) {
+		return false
+	}
+	for path != filepath.Dir(path) { // until the root is reached
+		path = filepath.Dir(path)
+		if !hasPermission(path, othersExecute) {
 			return false
 		}
-		above := filepath.Dir(path)
-		if above == path {
-			return true
-		}
-		path = above
 	}
+	return true
+}
+
+// hasPermission reports whether a file or directory exists, and has the given permission bit.
+func hasPermission(path string, bit os.FileMode) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().Perm()&bit != 0
 }

@@ -56,6 +56,7 @@ func DifferentSetting(cfg *config.Config, view *desired.View) string {
 // tag filter at all.
 func MemberIgnoringTags(cfg *config.Config, view *desired.View) string {
 	snap := view.Catalog()
+	// Agents know subscribe.tags from the feature level Lifecycle on.
 	if cfg.Subscribe.Tags.Filter() == nil || snap.Level() >= feature.Lifecycle {
 		return ""
 	}

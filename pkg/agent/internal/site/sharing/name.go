@@ -11,70 +11,81 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 )
 
-// chooseName returns the name of the storage for a member whose configuration has no registry.shared. It
-// returns "" if the member shares its registry with no other member. current is the member's name so far, and
-// results are its probe results by site.
+// chooseName returns the name of the storage, the place where the registry keeps its images, for a member whose
+// configuration has no registry.shared. It returns "" if the member shares its registry with no other member.
+// current is the member's name so far. results say, by site, whether a probe has found the same registry there.
 //
 // Members that share a registry have the same probe results, so they arrive at the same name without talking
 // to each other. The order of preference is: a name that a sharing member has configured, a name that is
 // already in use, and a new name. A name changes as rarely as possible, because a member that is down can't
 // follow the change.
 func chooseName(site, current string, others []*catalogv1.Member, results map[string]probeResult) string {
-	var (
-		// sharing are the members that use this registry.
-		sharing = []string{site}
-		// configured are the values of registry.shared at those members.
-		configured []string
-		// votes has a score for each storage name. A member with that name adds 1 if it uses this registry,
-		// and subtracts 1 if it uses another. This member has already voted for its current name.
-		votes = map[string]int{current: 1}
-		// hasAbsentHolder is true if an absent member has the current name. A member is absent if it has not
-		// answered a probe.
-		hasAbsentHolder bool
-	)
+	t := tallyResults(site, current, others, results)
+	if len(t.configured) > 0 {
+		return slices.Min(t.configured)
+	}
+
+	isAlone := len(t.sharing) == 1
+	if isAlone && !t.absentHasCurrent {
+		return "" // no other member uses this registry, as far as is known
+	}
+	if usable := t.usableNames(); len(usable) > 0 {
+		return slices.Min(usable)
+	}
+	if isAlone {
+		return "" // only sharing members need a new name
+	}
+	return newName(t.sharing, t.votes)
+}
+
+// tally summarizes the probe results of a member.
+type tally struct {
+	// sharing are the members that use this registry, including this one.
+	sharing []string
+	// configured are the values of registry.shared at those members.
+	configured []string
+	// votes has a score for each storage name. A member with that name adds 1 if it uses this registry, and
+	// subtracts 1 if it uses another.
+	votes map[string]int
+	// absentHasCurrent is true if a member that has not answered a probe has the same name as this member. It may
+	// then share the registry.
+	absentHasCurrent bool
+}
+
+// tallyResults counts the probe results. Its arguments are those of chooseName.
+func tallyResults(site, current string, others []*catalogv1.Member, results map[string]probeResult) tally {
+	t := tally{sharing: []string{site}, votes: map[string]int{current: 1}}
 	for _, m := range others {
-		// The catalog has each member's storage name with a suffix for its layout. StorageWord removes that
-		// suffix.
+		// In the catalog, a storage name may have a suffix. StorageWord removes it.
 		name := desired.StorageWord(m.GetShared())
 		result := results[m.GetSite()]
 		switch {
 		case !result.isAnswered():
-			// The member was not asked, or did not answer.
-			hasAbsentHolder = hasAbsentHolder || name == current
+			if name == current {
+				t.absentHasCurrent = true
+			}
 		case result.isShared:
-			votes[name]++
-			sharing = append(sharing, m.GetSite())
-			if key := result.member.GetShared(); key != "" {
-				configured = append(configured, key)
+			t.votes[name]++
+			t.sharing = append(t.sharing, m.GetSite())
+			if configured := result.member.GetShared(); configured != "" {
+				t.configured = append(t.configured, configured)
 			}
 		default:
-			votes[name]--
+			t.votes[name]--
 		}
 	}
+	return t
+}
 
-	// If members with the same name turn out to have different registries, only the majority may keep the
-	// name.
-	var usable []string
-	for name, n := range votes {
-		if name != "" && n > 0 {
+// usableNames returns the names that this registry may keep. If members with the same name turn out to have
+// different registries, only the majority keeps the name.
+func (t tally) usableNames() (usable []string) {
+	for name, score := range t.votes {
+		if name != "" && score > 0 {
 			usable = append(usable, name)
 		}
 	}
-
-	isAlone := len(sharing) == 1
-	switch {
-	case len(configured) > 0:
-		return slices.Min(configured)
-	case isAlone && !hasAbsentHolder:
-		// No other member is known to use this registry, and no absent member has the current name. So drop
-		// the name.
-		return ""
-	case len(usable) > 0:
-		return slices.Min(usable)
-	case isAlone: // an absent member has the current name, but that name is empty or has lost the vote
-		return ""
-	}
-	return newName(sharing, votes)
+	return usable
 }
 
 // newName derives a name from a set of sites, so that each of these sites computes the same name. The name is

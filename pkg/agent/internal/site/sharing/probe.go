@@ -114,12 +114,13 @@ func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest
 
 	resp := &adminv1.ProbeRegistryResponse{Member: d.self()}
 	if d.Registry == nil {
-		return resp, nil
+		return resp, nil // a witness has no registry, so it can't have the blob
 	}
 
-	ctx, doneAnswering := d.Checks.WhileAnswering(ctx)
+	// WhileAnswering cancels the request if the health check finds that the registry hangs.
+	ctx, gotResponse := d.Checks.WhileAnswering(ctx)
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, req.GetDigest())
-	doneAnswering()
+	gotResponse()
 	switch {
 	case err == nil:
 		resp.Found = true

@@ -8,12 +8,13 @@
 // The storage is the place where a registry keeps its images. Members share a registry if they use the same
 // storage, even through different addresses.
 //
-// Probe results are kept only in memory. What is stored is a name for the storage, which takes the place of
-// the key registry.shared. Each member derives this name from its results (see name.go), and stores it. The
-// group's catalog keeps the member's announced name, which is that name plus a suffix for the member's layout,
-// if any (see desired.StorageName). Two members that have no probe result about each other count as sharing if
-// their announced names are equal. So a restart or a network partition changes nothing, and a new member also
-// learns about a member that is down.
+// Probe results are kept only in memory. Each member derives a name for its storage from them (see name.go), and
+// stores that name. It takes the place of the key registry.shared.
+//
+// Each member also announces the name in the group's catalog. The announced name may have a suffix for the
+// member's layout, which is its registry.names and subscribe.platforms. Two members that have no probe result
+// about each other count as sharing if their announced names are equal. So a restart or a network partition
+// changes nothing, and a new member also learns about a member that is down.
 //
 // A member probes when it starts, when it learns of a new member, and when its registry may have been
 // replaced. The workers that handle refs wait for that probe. They do not wait for the retries that follow if
@@ -171,15 +172,11 @@ func (d *Detector) Forget() {
 }
 
 // Unknown returns the connected members that may or may not use this registry: no probe has an answer from
-// them, and the storage names do not decide. A member with an embedded registry is left out, since no other
-// member uses that registry. writeErr is not nil if this registry has refused the blob of the last probe.
+// them, and nothing else decides. writeErr is not nil if this registry has refused the blob of the last probe.
 func (d *Detector) Unknown() (sites []string, writeErr error) {
 	isUnanswered := func(m *catalogv1.Member, result probeResult) bool { return !result.isAnswered() && d.isConnected(m) }
 	for _, m := range d.membersWith(isUnanswered) {
-		isEmbedded := m.GetRegistryType() == "embedded"
-		bothHaveNames := m.GetShared() != "" && d.Config.Registry.Shared != ""
-		isKnownByName := d.Desired.SharesWith(m.GetSite()) || bothHaveNames
-		if !isEmbedded && !isKnownByName {
+		if !d.isKnownWithoutProbe(m) {
 			sites = append(sites, m.GetSite())
 		}
 	}
@@ -189,6 +186,18 @@ func (d *Detector) Unknown() (sites []string, writeErr error) {
 	return sites, d.writeErr
 }
 
+// isKnownWithoutProbe reports whether it is clear without a probe if a member uses this registry.
+func (d *Detector) isKnownWithoutProbe(m *catalogv1.Member) bool {
+	if m.GetRegistryType() == "embedded" {
+		return true // no other member uses that registry
+	}
+	if d.Desired.SharesWith(m.GetSite()) {
+		return true // the announced names are equal
+	}
+	// A configured name decides if the other member has a name to compare it with.
+	return d.Config.Registry.Shared != "" && m.GetShared() != ""
+}
+
 // Run probes in the background until ctx ends. It asks the members that no worker has asked, repeats the
 // probes that got no answer, and stores the name of the storage. Call it only after the member has its
 // catalog.
@@ -196,8 +205,9 @@ func (d *Detector) Run(ctx context.Context) {
 	// Each probe writes a blob. While that fails, the pause before the next write doubles.
 	var pause time.Duration
 	var nextWrite time.Time
-	for alive := true; alive; alive = wait.Sleep(ctx, pollInterval) {
-		if d.Checks.State().Err == nil && !time.Now().Before(nextWrite) {
+	for {
+		isRegistryUp := d.Checks.State().Err == nil
+		if isRegistryUp && !time.Now().Before(nextWrite) {
 			if err := d.probeDue(ctx); err != nil {
 				pause = min(2*pause+pollInterval, maxWritePause)
 			} else {
@@ -206,6 +216,10 @@ func (d *Detector) Run(ctx context.Context) {
 			nextWrite = time.Now().Add(pause)
 		}
 		d.storeName(d.updateName())
+
+		if !wait.Sleep(ctx, pollInterval) {
+			return
+		}
 	}
 }
 
@@ -231,7 +245,8 @@ func (d *Detector) probeDue(ctx context.Context) error {
 // result. The member may have changed its registry while the two members could not reach each other. d.mu must
 // be held.
 func (d *Detector) isOutdated(m *catalogv1.Member, result probeResult) bool {
-	if !result.isAnswered() || m.GetShared() == result.announcedName {
+	hasNewName := m.GetShared() != result.announcedName
+	if !result.isAnswered() || !hasNewName {
 		return false
 	}
 	isSharedByName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
@@ -303,13 +318,14 @@ func (d *Detector) announce() {
 	own := d.self()
 	sharing := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
 	for site, result := range d.results {
-		// If both members have configured registry.shared, those names decide. Otherwise the probe does.
-		// Members with different layouts (registry.names and subscribe.platforms) can't use each other's
-		// images, so they do not count as sharing.
-		bothConfigured := own.GetShared() != "" && result.member.GetShared() != ""
-		if result.isAnswered() && !bothConfigured {
-			sharing.Probed[site] = result.isShared && result.member.GetLayout() == own.GetLayout()
+		if !result.isAnswered() {
+			continue
 		}
+		if own.GetShared() != "" && result.member.GetShared() != "" {
+			continue // both members have configured registry.shared, so those names decide
+		}
+		// Members with different layouts can't use each other's images, so they do not count as sharing.
+		sharing.Probed[site] = result.isShared && result.member.GetLayout() == own.GetLayout()
 	}
 
 	d.Desired.SetSharing(sharing)

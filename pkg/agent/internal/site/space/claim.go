@@ -75,6 +75,7 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 		}
 	}
 	shortfall = d.shortfall(added)
+	// A claim that needs no more space is granted even on a full disk.
 	if added > 0 && shortfall > 0 {
 		return shortfall
 	}
@@ -183,8 +184,9 @@ func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
 }
 
 // preempt revokes claims that c outranks until the missing bytes are free, and reports whether it has revoked
-// any. busySpool is the number of bytes that are in use in the spool. They count as space that will become
-// free. If these bytes and all revocable claims together would not be enough, preempt revokes nothing.
+// any. busySpool is the number of bytes in use in the spool, the disk cache for blobs in transit. They count as
+// space that will become free. If these bytes and all revocable claims together would not be enough, preempt
+// revokes nothing.
 func (d *Disk) preempt(c *Claim, missing, busySpool int64) (hasRevoked bool) {
 	// Rank takes other locks, so it is called before d.mu is locked.
 	isOutranked := map[*Claim]bool{}
@@ -195,6 +197,27 @@ func (d *Disk) preempt(c *Claim, missing, busySpool int64) (hasRevoked bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
+	victims, freeable := d.revocableBlobsLocked(c, isOutranked)
+	if freeable == 0 || freeable+busySpool < missing {
+		return false
+	}
+
+	// Start with the blobs that free the most space.
+	slices.SortFunc(victims, func(a, b string) int {
+		return cmp.Compare(d.blobs[b].unwritten, d.blobs[a].unwritten)
+	})
+	maxClaimed := d.claimed.Load() - missing
+	for _, digest := range victims {
+		if d.claimed.Load() > maxClaimed {
+			d.revokeLocked(digest)
+		}
+	}
+	return true
+}
+
+// revocableBlobsLocked returns the digests of the unfinished blobs whose space c may take, and the total size of
+// that space. The caller must hold d.mu.
+func (d *Disk) revocableBlobsLocked(c *Claim, isOutranked map[*Claim]bool) (digests []string, bytes int64) {
 	// A blob keeps its space if it belongs to c, or to a claim that c does not outrank.
 	needed := map[string]int64{}
 	maps.Copy(needed, c.Missing)
@@ -204,29 +227,13 @@ func (d *Disk) preempt(c *Claim, missing, busySpool int64) (hasRevoked bool) {
 		}
 	}
 
-	var victims []string
-	var unwritten int64
 	for digest, b := range d.blobs {
 		if needed[digest] == 0 && b.unwritten > 0 {
-			victims = append(victims, digest)
-			unwritten += b.unwritten
+			digests = append(digests, digest)
+			bytes += b.unwritten
 		}
 	}
-	if unwritten == 0 || unwritten+busySpool < missing {
-		return false
-	}
-
-	// Start with the blobs that free the most space.
-	slices.SortFunc(victims, func(a, b string) int {
-		return cmp.Compare(d.blobs[b].unwritten, d.blobs[a].unwritten)
-	})
-	goal := d.claimed.Load() - missing
-	for _, digest := range victims {
-		if d.claimed.Load() > goal {
-			d.revokeLocked(digest)
-		}
-	}
-	return true
+	return digests, bytes
 }
 
 // NoteArrival records that bytes of a claimed blob have reached the site, so that the blob does not count as
@@ -278,7 +285,9 @@ func (d *Disk) isUploading(repo, id string) bool {
 	if slices.ContainsFunc(d.allClaims(), func(c *Claim) bool { return c.Repo == repo }) {
 		return true
 	}
+	// The reserve is the part of the disk that is kept free for the agent. room is the free space beyond it, and
+	// is negative while the reserve is in use.
 	room, reserve := d.measure(d.Config.Registry.Data)
-	isHalfOfReserveFree := room >= -reserve/2 // the room is negative while the reserve is in use
+	isHalfOfReserveFree := room >= -reserve/2
 	return isHalfOfReserveFree && d.Resumable(repo, id)
 }

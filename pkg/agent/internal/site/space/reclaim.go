@@ -75,66 +75,98 @@ func (d *Disk) reclaimFor(
 		return false, nil
 	}
 
-	idleSpool, busySpool := d.spoolUsage()
-	reclaimable := d.reclaimable
+	usage := diskUsage{reclaimable: d.reclaimable}
+	usage.idleSpool, usage.busySpool = d.spoolUsage()
 	if isSecondRound && justCollected {
 		// Garbage that has survived the grace period is in use, and can't be freed.
-		reclaimable.Garbage = 0
-	}
-	// unreclaimable is the part of the shortfall that no plan can free.
-	plan, unreclaimable := planReclaim(shortfall, idleSpool, reclaimable)
-
-	// End the pulls on demand before any image is removed or any claim is revoked. The caller tries again when
-	// the blobs of those pulls can leave the spool.
-	mayFitLater := unreclaimable > 0 && unreclaimable <= busySpool+d.claimed.Load()
-	if plan.removesImages() || mayFitLater {
-		hadPulls := d.endPulls()
-		if hadPulls {
-			return false, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
-		}
+		usage.reclaimable.Garbage = 0
 	}
 
-	// No plan is enough, so take the space of claims with a lower rank.
-	if unreclaimable > 0 {
-		hasRevoked := d.preempt(claim, unreclaimable, busySpool)
-		if hasRevoked {
-			shortfall = try()
-			if shortfall <= 0 {
-				return false, nil
-			}
-			plan, unreclaimable = planReclaim(shortfall, idleSpool, reclaimable)
-		}
-	}
-
-	// Report the disk as too small only if the claim would not fit even without all blobs in transit.
-	// Otherwise report InTransit: an arriving image may replace another image, and so free the space.
-	if unreclaimable > busySpool+d.claimed.Load() {
-		return false, &causes.NoRoomError{MissingBytes: unreclaimable - busySpool}
-	}
-	if unreclaimable > 0 {
-		return false, &causes.NoRoomError{MissingBytes: unreclaimable, InTransit: true}
-	}
-
-	// The blobs of the deliveries ahead of this claim will leave the spool. Wait for that if it saves an image from
-	// being removed.
-	leavingSpool := min(busySpool, d.bytesAhead(claim))
-	planAfterWaiting, _ := planReclaim(shortfall-leavingSpool, idleSpool, reclaimable)
-	if plan.removesMoreImagesThan(planAfterWaiting) {
+	// The caller tries again when the blobs of the ended pulls can leave the spool.
+	if d.shouldEndPulls(usage, shortfall) && d.endPulls() {
 		return false, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
 	}
 
-	// Carry out the plan.
+	// If no plan is enough, take the space of claims with a lower rank.
+	if _, unreclaimable := usage.planFor(shortfall); unreclaimable > 0 {
+		if hasRevoked := d.preempt(claim, unreclaimable, usage.busySpool); hasRevoked {
+			shortfall = try()
+		}
+		if shortfall <= 0 {
+			return false, nil
+		}
+	}
+
+	plan, err := d.choosePlan(claim, usage, shortfall)
+	if err != nil {
+		return false, err
+	}
+	d.carryOut(ctx, plan)
+
+	if remaining := try(); remaining > 0 {
+		return true, &causes.NoRoomError{MissingBytes: remaining}
+	}
+	return false, nil
+}
+
+// diskUsage describes the space that one round of makeRoom could free.
+type diskUsage struct {
+	// idleSpool and busySpool are the results of spoolUsage.
+	idleSpool, busySpool int64
+	// reclaimable is what the registry could remove.
+	reclaimable registry.Reclaimable
+}
+
+// planFor returns the smallest plan that frees shortfall bytes. unreclaimable is the part of the shortfall that
+// no plan can free.
+func (u diskUsage) planFor(shortfall int64) (_ reclaimPlan, unreclaimable int64) {
+	return planReclaim(shortfall, u.idleSpool, u.reclaimable)
+}
+
+// bytesInTransit returns the space that blobs take in the spool, or have claimed, while they are on their way.
+func (d *Disk) bytesInTransit(usage diskUsage) int64 { return usage.busySpool + d.claimed.Load() }
+
+// shouldEndPulls reports whether the pulls on demand must give way. They do before any image is removed, or any
+// claim is revoked. They go on if the claim would not fit even without all blobs in transit.
+func (d *Disk) shouldEndPulls(usage diskUsage, shortfall int64) bool {
+	plan, unreclaimable := usage.planFor(shortfall)
+	if unreclaimable > 0 {
+		return unreclaimable <= d.bytesInTransit(usage)
+	}
+	return plan.removesImages()
+}
+
+// choosePlan returns the plan that frees shortfall bytes for a claim. It returns a *causes.NoRoomError if there is
+// no such plan, or if the claim should rather wait.
+func (d *Disk) choosePlan(claim *Claim, usage diskUsage, shortfall int64) (reclaimPlan, error) {
+	plan, unreclaimable := usage.planFor(shortfall)
+
+	// Report the disk as too small only if the claim would not fit even without all blobs in transit.
+	// Otherwise report InTransit: an arriving image may replace another image, and so free the space.
+	if unreclaimable > d.bytesInTransit(usage) {
+		return reclaimPlan{}, &causes.NoRoomError{MissingBytes: unreclaimable - usage.busySpool}
+	}
+	if unreclaimable > 0 {
+		return reclaimPlan{}, &causes.NoRoomError{MissingBytes: unreclaimable, InTransit: true}
+	}
+
+	// The blobs of the deliveries ahead of this claim will leave the spool. Wait for that if it saves an image
+	// from being removed.
+	leavingSpool := min(usage.busySpool, d.bytesAhead(claim))
+	planAfterWaiting, _ := usage.planFor(shortfall - leavingSpool)
+	if plan.removesMoreImagesThan(planAfterWaiting) {
+		return reclaimPlan{}, &causes.NoRoomError{MissingBytes: shortfall, InTransit: true}
+	}
+	return plan, nil
+}
+
+// carryOut shrinks the spool and removes images, as a plan says. The caller must hold d.reclaimLock.
+func (d *Disk) carryOut(ctx context.Context, plan reclaimPlan) {
 	d.Spool.Shrink(plan.spoolBytes)
 	if plan.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")
 		d.collect(ctx, plan)
 	}
-
-	shortfall = try()
-	if shortfall > 0 {
-		return true, &causes.NoRoomError{MissingBytes: shortfall}
-	}
-	return false, nil
 }
 
 // spoolUsage returns the bytes that the spool takes on the registry's disk. Idle bytes can be evicted now, and
@@ -254,21 +286,13 @@ func (d *Disk) tidy(ctx context.Context, isShort bool) {
 // catalog, because the agent can't read the catalog without writing. It stops as soon as the agent has enough
 // space to accept commands, and never removes a tagged image.
 func (d *Disk) FreeForAgent(ctx context.Context) {
-	shortfall := func() int64 {
-		room, reserve := d.measure(d.Config.DataDir)
-		free := room + reserve
-		needed := reserve / 16 // enough to write the databases and accept commands
-		return needed - free
-	}
-	hasEnough := func() bool { return shortfall() <= 0 }
-
-	// First shrink the spool.
+	// First shrink the spool. It is nil while the agent is not running.
 	if d.Spool == nil {
-		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), hasEnough)
+		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), d.agentHasEnough)
 	} else {
-		d.Spool.Shrink(shortfall())
+		d.Spool.Shrink(d.agentShortfall())
 	}
-	if hasEnough() || d.Registry == nil || !d.isRegistryOnDataDisk() {
+	if d.agentHasEnough() || d.Registry == nil || !d.isRegistryOnDataDisk() {
 		return
 	}
 
@@ -276,24 +300,44 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 	// removes nothing else.
 	options := d.reclaimOptions()
 	options.Uploading = nil
-	_ = d.Registry.Reclaim(ctx, options) // hasEnough below measures the result
+	_ = d.Registry.Reclaim(ctx, options) // agentHasEnough below measures the result
 
 	// Finally remove untagged content, except at headquarters, where it may be the only copy.
-	if hasEnough() || d.Config.Headquarters() {
+	if d.agentHasEnough() || d.Config.Headquarters() {
 		return
 	}
+	if err := d.removeUntaggedForAgent(ctx, options); err != nil {
+		d.Logger.Debug("not all space was reclaimed", "error", err)
+	}
+}
+
+// agentShortfall returns how many bytes the agent lacks to write its databases and accept commands. For that it
+// needs a sixteenth of the reserve.
+func (d *Disk) agentShortfall() int64 {
+	room, reserve := d.measure(d.Config.DataDir)
+	free := room + reserve
+	return reserve/16 - free
+}
+
+func (d *Disk) agentHasEnough() bool { return d.agentShortfall() <= 0 }
+
+// removeUntaggedForAgent removes as much untagged content from the registry as the agent needs. It removes
+// nothing if all of that content would not be enough.
+func (d *Disk) removeUntaggedForAgent(ctx context.Context, options registry.ReclaimOptions) error {
 	// IgnoreKeep makes the registry collect garbage without asking the agent which images are still needed.
 	options.IgnoreKeep = true
 	noTagIsExpendable := func(_, _ string) bool { return false }
 	reclaimable, err := d.Registry.Reclaimable(ctx, options, noTagIsExpendable)
-	plan, missing := planReclaim(shortfall(), 0 /* idleSpool */, reclaimable)
-	if err == nil && missing == 0 {
-		options.PreviousUntil = plan.previousUntil
-		err = d.Registry.Reclaim(ctx, options)
-	}
 	if err != nil {
-		d.Logger.Debug("not all space was reclaimed", "error", err)
+		return err
 	}
+
+	plan, unreclaimable := planReclaim(d.agentShortfall(), 0 /* idleSpool */, reclaimable)
+	if unreclaimable > 0 {
+		return nil
+	}
+	options.PreviousUntil = plan.previousUntil
+	return d.Registry.Reclaim(ctx, options)
 }
 
 // endPulls ends the pulls on demand if their blobs take space on the registry's disk. It reports whether it has ended

@@ -138,11 +138,13 @@ func (d *Disk) shortfall(bytes int64) int64 {
 		return -spare
 	}
 
-	// If space is tight, also count the bytes that the spool has reserved on the same disk, but not written yet.
-	used, _ := d.Spool.Usage()
-	if spare < used && d.isRegistryOnDataDisk() {
+	// The spool may have reserved bytes on the same disk that it has not written yet. They are a part of its
+	// usage, so they can only matter if less than that is spare.
+	spoolUsed, _ := d.Spool.Usage()
+	if spare < spoolUsed && d.isRegistryOnDataDisk() {
 		unwritten := d.Spool.Footprint().Unwritten
-		// The disk must be measured after Unwritten is read: see store.Footprint.
+		// Measure the disk again, after Unwritten is read. Otherwise bytes that are written in between would
+		// count neither as used nor as unwritten.
 		room, _ = d.measure(d.Config.Registry.Data)
 		spare = room - claimed - bytes - unwritten
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
@@ -53,13 +54,14 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	v.Digest = hop.GetDigest()
 	v.Pending = nil
 
-	if state != states.Delivered {
-		return v
+	if state == states.Delivered {
+		return v.checkDeliveredHop(hop, group)
 	}
+	return v
+}
 
-	// The hop says that the ref is delivered, so check that against the reader's own record. Live means that
-	// the agent has answered just now, so that the hop is not taken from an earlier report.
-	servesOther := hop.GetLive() && hop.GetReason() == "" && v.Digest != "" && v.Digest != v.Want
+// checkDeliveredHop corrects a verdict that a hop has made Delivered, if the reader's own record contradicts that.
+func (v Verdict) checkDeliveredHop(hop *adminv1.WhyHop, group Group) Verdict {
 	switch {
 	case hop.GetRevision() < v.record.GetRevision():
 		v.State = states.Waiting
@@ -67,12 +69,23 @@ func (v Verdict) withHop(hop *adminv1.WhyHop, group Group) Verdict {
 	case group.OtherHistory:
 		v.State = states.Unknown
 		v.Cause = OtherHistory
-	case servesOther && group.Newest:
+	case group.Newest && servesOtherImage(hop, v.Want):
 		// The site has no newer record, but serves another image. Treat that like a contradicting answer.
+		// withAnswer takes the expected digest from v.Digest.
 		v.Digest = v.Want
 		return v.withAnswer(trust.Receipt{Revision: hop.GetRevision(), Digest: hop.GetDigest()}, group.Reader)
 	}
 	return v
+}
+
+// servesOtherImage reports whether a hop shows that the site serves another image than want now, and gives no
+// reason for that.
+func servesOtherImage(hop *adminv1.WhyHop, want string) bool {
+	// Live means that the agent has answered just now, so that the hop is not taken from an earlier report.
+	if !hop.GetLive() || hop.GetReason() != "" {
+		return false
+	}
+	return hop.GetDigest() != "" && hop.GetDigest() != want
 }
 
 // outranksHop reports whether the reader's verdict must be kept, whatever state another agent has found.
@@ -106,6 +119,7 @@ func (v Verdict) withAnswer(answer trust.Receipt, readerGroup string) Verdict {
 		return v
 	}
 
+	// The site has delivered the expected image, but a rule of its registry refuses to serve it.
 	isRefused := answer.Refusal != "" && served == "" && answer.Digest == expected
 	if isRefused {
 		return v.answeredWithProblem(states.Failed, causes.PullRuleRefusal(answer.Refusal, answer.Fix))
@@ -130,17 +144,15 @@ func (v Verdict) withContradiction(answer trust.Receipt, expected, readerGroup s
 	served := ServedDigest(answer)
 	v.Digest = served
 
-	// groupRecord is the record as it applies to the site's group. Its history has the tag's earlier digests. Below
-	// headquarters, an image that the record names is taken to be a delivery, and not the push of a user.
+	// groupRecord is the record as it applies to the site's group.
 	groupRecord := catalog.Project(v.record, v.site.GetGroup())
-	isFromRecord := served == groupRecord.GetTarget().GetDigest() || slices.Contains(groupRecord.GetHistory(), served)
-	isUsersPush := !isFromRecord || isHeadquarters(v.site.GetGroup())
 
 	switch {
 	case catalog.Purges(v.record, served):
 		v.Purge = states.PurgeWaits
 		return v.answeredWithReason(states.Waiting, DescribeChange(served))
-	case expected == "" && isUsersPush: // the site has carried out the deletion, and a user has pushed since
+	case expected == "" && isUsersPush(served, groupRecord, v.site):
+		// The site has carried out the deletion of the tag, and a user has pushed since.
 		return v.answeredWithReason(v.State, sentence.New("set-after-deletion", "the tag was set there after its deletion"))
 	case catalog.Optional(groupRecord): // the record has expired, so it requires nothing of the site
 		expired := causes.Expired(catalog.RefOf(groupRecord), true /* everywhere */)
@@ -158,6 +170,16 @@ func (v Verdict) withContradiction(answer trust.Receipt, expected, readerGroup s
 		return v.answeredWithProblem(states.Waiting, otherImageProblem(v.site, served, readerGroup))
 	}
 	return v.answeredWithProblem(states.Drifted, otherImageProblem(v.site, served, readerGroup))
+}
+
+// isUsersPush reports whether the digest that a site serves is taken to be the push of a user. Below headquarters,
+// an image that the record names, now or in its history, is taken to be a delivery instead.
+func isUsersPush(served string, groupRecord *catalogv1.Record, site *treev1.SiteHealth) bool {
+	if isHeadquarters(site.GetGroup()) {
+		return true
+	}
+	isFromRecord := served == groupRecord.GetTarget().GetDigest() || slices.Contains(groupRecord.GetHistory(), served)
+	return !isFromRecord
 }
 
 // answeredWithReason is like answered, for a state that is no problem.
