@@ -88,6 +88,27 @@ type pass struct {
 	// These functions call syncCatalog and isOnlyFabric, and cache the results. Both cost requests, so a pass calls
 	// each at most once, and only if the result matters.
 	syncOnce, isOnlyFabricOnce func() bool
+
+	// errs has the result of each step so far. A step that fails does not end the pass.
+	errs []error
+}
+
+// newPass returns the state for one call of Reconcile.
+func (r *Reconciler) newPass(ctx context.Context) *pass {
+	p := &pass{
+		Reconciler:     r,
+		holds:          map[hold]holdFacts{},
+		conflictLosers: map[hold]bool{},
+		warnedProjects: map[string]bool{},
+		releaser:       r.Registry.Releaser(),
+	}
+	p.syncOnce = sync.OnceValue(func() bool { return r.syncCatalog(ctx) })
+	p.isOnlyFabricOnce = sync.OnceValue(func() bool {
+		isOnly, err := r.isOnlyFabric(ctx)
+		p.errs = append(p.errs, err)
+		return isOnly
+	})
+	return p
 }
 
 // Reconcile runs one pass over the holds that are due. Anything that fails is tried again by a later call.
@@ -99,27 +120,23 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	defer r.runLock.Unlock()
 
 	r.passes++
-	r.privateListed = r.privateListed && !afterOutage
+	if afterOutage {
+		r.privateListed = false
+	}
 	if !desired.IsComplete(r.Desired.Catalog()) {
 		return nil // Without the whole catalog, it is not known which holds are needed.
 	}
 
-	errs := []error{r.reviewInUse(ctx, afterOutage)}
-	p := &pass{
-		Reconciler:     r,
-		holds:          map[hold]holdFacts{},
-		conflictLosers: map[hold]bool{},
-		warnedProjects: map[string]bool{},
-		releaser:       r.Registry.Releaser(),
-		syncOnce:       sync.OnceValue(func() bool { return r.syncCatalog(ctx) }),
-		isOnlyFabricOnce: sync.OnceValue(func() bool {
-			alone, err := r.isOnlyFabric(ctx)
-			errs = append(errs, err)
-			return alone
-		}),
-	}
-	errs = append(errs, p.observe(ctx))
+	inUseErr := r.reviewInUse(ctx, afterOutage)
+	p := r.newPass(ctx)
+	observeErr := p.observe(ctx)
+	p.errs = append(p.errs, inUseErr, observeErr)
+	p.reconcileHolds(ctx)
+	return errors.Join(p.errs...)
+}
 
+// reconcileHolds reconciles the holds that observe has found, and adds the errors to p.errs.
+func (p *pass) reconcileHolds(ctx context.Context) {
 	// Computing a stage reads all records of a repository, so the holds are examined by repository.
 	sorted := slices.SortedFunc(maps.Keys(p.holds), func(a, b hold) int {
 		return cmp.Or(strings.Compare(a.repo, b.repo), strings.Compare(a.digest, b.digest))
@@ -139,9 +156,8 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 		if errors.Is(err, registry.ErrTooMany) || errors.Is(err, registry.ErrHangs) {
 			stalled[h.repo] = true
 		}
-		errs = append(errs, err)
+		p.errs = append(p.errs, err)
 	}
-	return errors.Join(errs...)
 }
 
 // reconcileHold decides about one hold, and carries out the action.
@@ -151,15 +167,17 @@ func (p *pass) reconcileHold(ctx context.Context, h hold) error {
 	}
 
 	facts, err := p.gatherFacts(h)
-	if err == nil && decide(facts) == actionRelease {
+	if err != nil {
+		return err
+	}
+	if decide(facts) == actionRelease {
 		// A record that needs the hold may be newer than this member's catalog. So catch up, and decide again.
 		if !p.syncOnce() {
 			return nil // keep the hold until a later pass
 		}
-		facts, err = p.gatherFacts(h)
-	}
-	if err != nil {
-		return err
+		if facts, err = p.gatherFacts(h); err != nil {
+			return err
+		}
 	}
 
 	switch decide(facts) {
@@ -196,9 +214,8 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	facts.needed = stage.NeedsHold()
 	facts.belongsPrivate = p.Refs.BelongsPrivate(stage)
 
-	// A running image is held in its own repository. If the image has no private hold yet, check whether a
-	// record needs a private hold in addition.
-	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
+	// A running image is held in its own repository. A record may need a private hold in addition.
+	if stage == refs.InUse && !p.hasPrivateHold(h) {
 		privateStage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true /* private */)
 		facts.needsPrivateCopy = privateStage.NeedsHold() && p.Refs.BelongsPrivate(privateStage)
 		return facts, err
@@ -207,24 +224,36 @@ func (p *pass) gatherFacts(h hold) (holdFacts, error) {
 	// The next two facts can cost requests, so gather them only where they matter: for the release of an
 	// unknown hold that an earlier pass has seen, too.
 	if facts.tagStatus == tagSeenAgain && stage != refs.InUse {
-		facts.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
+		facts.replaced = !h.private && p.hasPrivateHold(h)
 		facts.othersMayNeed = p.othersMayNeed(h, facts.replaced)
 	}
 	return facts, err
 }
 
+// hasPrivateHold reports whether the image of h is held in registry.HeldRepository.
+func (r *Reconciler) hasPrivateHold(h hold) bool {
+	return r.Registry.LocationOf(h.repo, h.digest) != h.repo
+}
+
 // othersMayNeed reports whether another agent may need a hold that this site has not put. replaced means that
 // the image has a private hold instead.
-//
-// Members that share their storage, and arrange the images in it in the same way, need the same holds. So each
-// of them may release the holds of a member that is gone.
 func (p *pass) othersMayNeed(h hold, replaced bool) bool {
-	isShadowed := !h.private && p.Desired.Shadows(h.repo)
-	lostConflict := !replaced && p.conflictLosers[hold{repo: h.repo, digest: h.digest}]
-	if p.Desired.SharesDifferently() || isShadowed || lostConflict {
+	switch {
+	case p.Desired.SharesDifferently():
+		// Members that share their storage need the same holds only if they arrange the images in the same way.
+		// Then each of them may release the holds of a member that is gone.
+		return true
+	case !h.private && p.Desired.Shadows(h.repo):
+		// In shadow mode, this agent changes nothing in the repository.
+		return true
+	case !replaced && p.conflictLosers[hold{repo: h.repo, digest: h.digest}]:
+		// The site at which the image has lost a conflict holds it until the conflict is resolved.
+		return true
+	case !p.hasNewestCatalog():
+		// A record that this site has not received yet may need the hold.
 		return true
 	}
-	return !p.hasNewestCatalog() || !p.isOnlyFabricOnce()
+	return !p.isOnlyFabricOnce()
 }
 
 // noRevision, passed to Refs.SetAhead, records that the content of a ref no longer counts as present.

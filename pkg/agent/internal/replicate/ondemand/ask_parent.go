@@ -52,6 +52,8 @@ func (n imageName) String() string {
 	return n.repo + ":" + n.reference
 }
 
+func (n imageName) ref() catalog.Ref { return catalog.Ref{Repository: n.repo, Tag: n.reference} }
+
 // answerCache contains the results of recent queries for records.
 type answerCache struct {
 	locks   *wait.Locks   // one lock for each name, so that concurrent clients share one query
@@ -100,41 +102,58 @@ func (s *Site) findRecords(ctx context.Context, name imageName) ([]*catalogv1.Re
 
 	snap := s.Node.Catalog()
 	cached, isCached := s.answers.byName.Get(name)
-	asksParent := snap.Partial() != nil
-	ref := catalog.Ref{Repository: name.repo, Tag: name.reference}
-	isNoted := s.noteOf(ref).record != nil
-	isRecent := isCached && time.Since(cached.receivedAt) < emptyAnswerTTL
-
-	tokensAreScarce := s.answers.limiter.Tokens() < reservedTokens(isNoted, isRecent, isCached)
-	wasJustAbsent := isRecent && cached.err == nil && len(cached.records) == 0
-
-	// Decide whether to search. The cases that return do so without a search.
-	switch {
-	case isCached && cached.isCurrent(snap.Position()):
+	if isCached && cached.isCurrent(snap.Position()) {
 		return cached.records, cached.err
-	case !asksParent:
-		// Search the local catalog below. That needs no link, so the rate limit does not apply.
-	case tokensAreScarce && wasJustAbsent && !isNoted:
-		// The name did not exist a moment ago, so repeat that answer.
-		return nil, nil
-	case s.isDetached():
-		return nil, s.temporaryRefusal(reasonLinkDown)
-	case tokensAreScarce || !s.answers.limiter.Allow(): // Allow takes the token for the query
-		// If the ref has a note, Record answers from the note instead.
-		return nil, s.temporaryRefusal("%s gets too many requests for images that it lacks; try again in a minute")
 	}
 
+	// The search of a complete catalog needs no link, so only a query to the parent must be admitted.
+	if asksParent := snap.Partial() != nil; asksParent {
+		if admitted, err := s.admitQuery(name, cached, isCached); !admitted {
+			return nil, err
+		}
+	}
+	return s.queryAndCache(ctx, snap, name)
+}
+
+// admitQuery reports whether the parent may be queried for a name now. If so, it takes a token of the rate
+// limit. If not, refusal is the error for the client, or nil if the name counts as having no records. outdated
+// is the last answer for the name, and is valid only if isCached is true.
+func (s *Site) admitQuery(name imageName, outdated answer, isCached bool) (admitted bool, refusal error) {
+	isNoted := s.noteOf(name.ref()).record != nil
+	isRecent := isCached && time.Since(outdated.receivedAt) < emptyAnswerTTL
+	tokensAreScarce := s.answers.limiter.Tokens() < reservedTokens(isNoted, isRecent, isCached)
+
+	// If the name did not exist a moment ago, repeat that answer to save a token.
+	wasJustAbsent := isRecent && outdated.err == nil && len(outdated.records) == 0
+	if tokensAreScarce && wasJustAbsent && !isNoted {
+		return false, nil
+	}
+
+	if s.isDetached() {
+		return false, s.temporaryRefusal(reasonLinkDown)
+	}
+	if tokensAreScarce || !s.answers.limiter.Allow() {
+		// If the ref has a note, Record answers from the note instead.
+		return false, s.temporaryRefusal("%s gets too many requests for images that it lacks; try again in a minute")
+	}
+	return true, nil
+}
+
+// queryAndCache finds the records for a name, in the catalog or at the parent, and caches the answer. snap is
+// the catalog before the query.
+func (s *Site) queryAndCache(ctx context.Context, snap *catalog.Snapshot, name imageName) ([]*catalogv1.Record, error) {
 	// The query continues if this client leaves, because other clients may be waiting for the answer.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTimeout)
 	defer cancel()
 	records, err := s.Node.FindRecords(ctx, name.repo, name.reference)
 
-	if status.Code(err) == codes.Unimplemented {
+	switch {
+	case status.Code(err) == codes.Unimplemented:
 		err = registry.ErrNotFound // The parent runs an older version.
-	} else if err != nil {
+	case err != nil:
 		err = s.toRefusal(err)
-	} else if len(records) == 0 {
-		s.noteAbsent(ref)
+	case len(records) == 0:
+		s.noteAbsent(name.ref())
 	}
 
 	s.answers.byName.Add(name, answer{records: records, err: err, receivedAt: time.Now(), position: snap.Position()})

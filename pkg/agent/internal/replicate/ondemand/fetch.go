@@ -85,9 +85,11 @@ func (set *fetchSet) isRunning() bool {
 func (set *fetchSet) runInBackground(work func(context.Context)) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	if ctx := set.ctx; !set.stopped {
-		set.running.Go(func() { work(ctx) })
+	if set.stopped {
+		return
 	}
+	ctx := set.ctx // It may be read only while mu is held.
+	set.running.Go(func() { work(ctx) })
 }
 
 // wait waits until all work has ended. Call it after the context that was passed to start has ended.
@@ -164,7 +166,7 @@ func (s *Site) runFetch(f *fetch) {
 
 	s.dropIfDamaged(f.ctx, f.request.Digest)
 	err := s.fillSpool(f)
-	if f.flight != nil {
+	if f.flight != nil { // The transfer has started, and must be released even if it has failed.
 		defer f.flight.Release()
 	}
 	if err != nil {
@@ -176,40 +178,44 @@ func (s *Site) runFetch(f *fetch) {
 	<-f.ctx.Done() // until then, the unreleased flight protects the blob from eviction
 }
 
-// fillSpool starts the transfer of a fetch, sets f.flight, and waits until the spool has the whole blob.
-func (s *Site) fillSpool(f *fetch) (err error) {
+// fillSpool brings the whole blob of a fetch into the spool, from the registry or from another site.
+func (s *Site) fillSpool(f *fetch) error {
+	// If the registry has the blob as a layer of another image, no other site needs to send it.
 	if err := s.copyFromRegistry(f.ctx, f.request); err != nil {
 		return err
 	}
-
-	wasSpooled := s.isSpooled(f.request.Digest)
-	if !wasSpooled {
-		// Refuse now if no source has the blob. The client has no response header yet, so the response can
-		// still contain the reason.
-		if s.lacksSource(f) {
-			return s.temporaryRefusal(reasonLinkDown)
-		}
-		stopWatching := s.watchTransfer(f)
-		defer stopWatching()
+	if s.isSpooled(f.request.Digest) {
+		// The flight has nothing to transfer, but clients read the blob through it.
+		return s.runFlight(f)
 	}
 
+	// Refuse now if no source has the blob. The client has no response header yet, so the response can still
+	// contain the reason.
+	if s.lacksSource(f) {
+		return s.temporaryRefusal(reasonLinkDown)
+	}
+	stopWatching := s.watchTransfer(f)
+	defer stopWatching()
+	if err := s.runFlight(f); err != nil {
+		return err
+	}
+
+	// A blob that came from another site proves that pulls of the image work again, so forget the pulls that
+	// have failed. A manifest or a cached blob is no such proof.
+	byTag := imageName{repo: f.request.Repository, reference: f.request.Tag}
+	// Root is the digest of the image or referrer that contains the blob.
+	byDigest := imageName{repo: f.request.Repository, reference: f.request.Root}
+	s.misses.forget(byTag, byDigest)
+	return nil
+}
+
+// runFlight sets f.flight, lets the clients read, and waits until the spool has the whole blob.
+func (s *Site) runFlight(f *fetch) (err error) {
 	if f.flight, err = s.Content.Fetcher.Fetch(f.ctx, f.request); err != nil {
 		return err
 	}
 	close(f.started)
-	if err := f.flight.Wait(f.ctx); err != nil {
-		return err
-	}
-
-	// A blob that came from another site proves that pulls of the image work again, so forget the image's
-	// misses. A manifest or a cached blob is no such proof.
-	if !wasSpooled {
-		byTag := imageName{repo: f.request.Repository, reference: f.request.Tag}
-		// Root is the digest of the image or referrer that contains the blob.
-		byDigest := imageName{repo: f.request.Repository, reference: f.request.Root}
-		s.misses.forget(byTag, byDigest)
-	}
-	return nil
+	return f.flight.Wait(f.ctx)
 }
 
 // watchTransfer makes the site report that a client is waiting for a fetch (see Awaited), and stops the fetch

@@ -39,25 +39,24 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	projected = s.Desired.Project(record)
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
-
-	// An image is new if clients have not got it under this ref yet. Two cases below refuse only new images,
-	// so that clients do not lose an image that they already get. That could otherwise happen when a pin starts
-	// its delivery, or when it gets a new signature during a freeze.
-	isNew := projected.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(projected)
+	isKept := listed && s.Desired.KeepsIn(snap, ref)
+	// Clients must not lose an image that they already get under this ref, so two cases below make an exception.
+	isAlreadyServed := !projected.GetDeleted() && s.noteOf(ref).Served == catalog.TagDigest(projected)
 
 	switch {
-	case !s.fetchesOnDemand(ref.Repository), availability == desired.Unavailable:
+	case !s.fetchesOnDemand(ref.Repository) || availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
-	case isNew && listed && s.Desired.KeepsIn(snap, ref):
-		// The group keeps this ref, so clients must wait for its delivery. The delivery moves the tag together
-		// with the other tags of its rollout.
+	case isKept && !isAlreadyServed:
+		// Clients must wait for the delivery, which moves the tag together with the other tags of its rollout.
+		// The exception covers an image that was served on demand until a pin made the group keep it.
 		return nil, registry.ErrNotFound
 	case availability == desired.Unreleased:
 		return nil, s.refusal("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
 	case record.GetRevision() > snap.Position().GetRevision():
 		// The catalog has not reached this record yet, and the group may turn out to keep it.
 		return nil, s.refusal("the image is on its way to %s")
-	case isNew && availability == desired.AfterFreeze:
+	case availability == desired.AfterFreeze && !isAlreadyServed:
+		// The exception covers an image that only gets a new signature during the freeze.
 		return nil, s.refusal("%s is frozen, and the image was published or changed after the freeze began")
 	case s.Node.CheckRecord(record) != nil:
 		return nil, s.refusal("%s can't verify that headquarters has published the image")
@@ -81,13 +80,30 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 	if record == nil {
 		return content{}, cmp.Or(err, registry.ErrNotFound)
 	}
-	wantedDigest := catalog.ShownBy(record, s.Config.Group)
+	wantedDigest := catalog.ShownBy(record, s.Config.Group) // the image that this group should serve
 	return s.findInRecord(ctx, record, wantedDigest, isManifest)
 }
 
 // findByDigest is find for a digest, which must belong to some record of the repository.
 func (s *Site) findByDigest(ctx context.Context, repo, digest string, isManifest bool) (content, error) {
-	// First try the records that were served before.
+	if found, ok := s.findInNoted(ctx, repo, digest, isManifest); ok {
+		return found, nil
+	}
+
+	// Search for other records that contain the digest. If none permits it, the client gets the first error.
+	records, firstErr := s.findRecords(ctx, imageName{repo: repo, reference: digest})
+	for _, record := range records {
+		found, err := s.findInRecord(ctx, record, digest, isManifest)
+		if err == nil {
+			return found, nil
+		}
+		firstErr = cmp.Or(firstErr, err)
+	}
+	return content{}, cmp.Or(firstErr, registry.ErrNotFound)
+}
+
+// findInNoted looks for a digest in the records of a repository that were served before.
+func (s *Site) findInNoted(ctx context.Context, repo, digest string, isManifest bool) (_ content, ok bool) {
 	for _, record := range s.Noted() {
 		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, digest) {
 			continue
@@ -98,20 +114,10 @@ func (s *Site) findByDigest(ctx context.Context, repo, digest string, isManifest
 			record, _ = s.Record(ctx, catalog.RefOf(record))
 		}
 		if found, err := s.findInRecord(ctx, record, digest, isManifest); err == nil {
-			return found, nil
+			return found, true
 		}
 	}
-
-	// Then search for other records that contain the digest.
-	records, refusal := s.findRecords(ctx, imageName{repo: repo, reference: digest})
-	for _, record := range records {
-		found, err := s.findInRecord(ctx, record, digest, isManifest)
-		if err == nil {
-			return found, nil
-		}
-		refusal = cmp.Or(refusal, err)
-	}
-	return content{}, cmp.Or(refusal, registry.ErrNotFound)
+	return content{}, false
 }
 
 // findInRecord looks for a digest in the image and the referrers of one record, and saves the record in a note

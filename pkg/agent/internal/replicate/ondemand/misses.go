@@ -59,18 +59,18 @@ func (s *Site) countMiss(name imageName) {
 	count.last = time.Now()
 	tracker.counts.Add(name, count)
 
-	_, isReported := tracker.reported[name]
-	isDue := count.times >= minMissesToReport && len(tracker.reported) < s.reportLimitFor(name.repo)
-	if isReported || isDue {
+	if _, isReported := tracker.reported[name]; isReported {
 		tracker.reported[name] = count.last
+		return
 	}
-	if isDue && !isReported {
-		s.Report.Set()
+	if count.times >= minMissesToReport && len(tracker.reported) < s.reportLimitFor(name.repo) {
+		tracker.reported[name] = count.last
+		s.Report.Set() // The report has a new name, so it must be sent again.
 	}
 }
 
-// reportLimitFor returns a number of names. While the report has fewer, it accepts a new name from the
-// repository. The number is lower for an unknown repository, since its name is probably mistyped.
+// reportLimitFor returns the size at which the report is full for new names from a repository. It is lower for
+// an unknown repository, since that name is probably mistyped.
 func (s *Site) reportLimitFor(repo string) int {
 	for range s.Node.Catalog().Refs(repo) {
 		return maxReported // The catalog has at least one record of the repository.
@@ -91,10 +91,11 @@ func (s *Site) mayBeLeftOut(name imageName) bool {
 		// The group does not request the repository, so all its images are left out.
 		return true
 	case catalog.ValidDigest(name.reference):
+		// The group keeps the images that its subscription selects. Any other digest may be left out.
 		return !s.isKept(name.repo, name.reference)
 	}
 
-	ref := catalog.Ref{Repository: name.repo, Tag: name.reference}
+	ref := name.ref()
 	if record, listed := snap.Get(ref); listed {
 		// A tombstone is the record of a deleted tag, which no group gets.
 		return !catalog.Tombstone(record) && !s.Desired.KeepsIn(snap, ref)

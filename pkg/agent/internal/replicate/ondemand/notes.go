@@ -100,8 +100,8 @@ func (s *Site) noteAbsent(ref catalog.Ref) {
 		// outdated, so drop it.
 		s.dropNote(ref)
 	}
-	if catalog.SignedDigest(ref.Tag) != "" {
-		s.updateNote(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true}, "")
+	if isSignatureTag := catalog.SignedDigest(ref.Tag) != ""; isSignatureTag {
+		s.updateNote(&catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true}, "" /* served */)
 	}
 }
 
@@ -144,20 +144,27 @@ func (s *Site) FollowCatalog() {
 	snap := s.Node.Catalog()
 	for _, n := range all {
 		ref := catalog.RefOf(n.record)
-		record, listed := snap.Get(ref)
-
-		// A note whose ref is not in the catalog is stale in two cases:
-		//
-		//   - The catalog is not partial, so it would list the ref if the ref existed.
-		//   - The catalog has had a resync since the note was written. In a resync the group receives its
-		//     catalog again, and does not see each change.
-		isStale := snap.Partial() == nil || n.Revision < snap.ResyncedAt()
-		mayHaveChanged := !listed && isStale
-		switch {
-		case n.Epoch != snap.Position().GetEpoch(), mayHaveChanged:
+		if n.mayHaveMissedChange(snap) {
 			s.dropNote(ref)
-		case record.GetRevision() > n.record.GetRevision():
-			s.updateNote(record, "")
+			continue
+		}
+		if record, _ := snap.Get(ref); record.GetRevision() > n.record.GetRevision() {
+			s.updateNote(record, "" /* served */)
 		}
 	}
+}
+
+// mayHaveMissedChange reports whether the note's record may have changed in a way that the catalog does not show.
+func (n note) mayHaveMissedChange(snap *catalog.Snapshot) bool {
+	if n.Epoch != snap.Position().GetEpoch() {
+		return true // Revisions of different epochs can't be compared.
+	}
+	if _, listed := snap.Get(catalog.RefOf(n.record)); listed {
+		return false // The catalog has the current record.
+	}
+	if snap.Partial() == nil {
+		return true // A catalog that is not partial would list the ref if it still existed.
+	}
+	// In a resync, the group receives its catalog again, and does not see each change.
+	return n.Revision < snap.ResyncedAt()
 }

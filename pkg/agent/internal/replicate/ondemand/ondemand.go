@@ -274,23 +274,29 @@ func (s *Site) serveAttachment(ctx context.Context, repo, tag string) (registry.
 
 	// The subject must be an image that the client may get on demand.
 	found, err := s.find(ctx, repo, subject, wantManifest)
+	// After a temporary error, the site can't tell whether the image is signed, so the client must try again.
+	// That does not apply to an image that the registry has itself. The search may have used up the time of ctx,
+	// so the check for that runs without its deadline.
 	if isTemporary(err) && !s.isManifestInRegistry(context.WithoutCancel(ctx), repo, subject) {
-		// The site can't tell now whether the image is signed, so the client must try again.
 		return registry.Manifest{}, err
 	}
 	if err != nil {
 		return registry.Manifest{}, registry.ErrNotFound
 	}
 
-	if !isFallbackTag {
-		// It is a cosign tag, which has a record of its own like any other tag.
-		return s.serveManifest(ctx, repo, tag)
+	if isFallbackTag {
+		return s.buildReferrersIndex(ctx, subject, found.projected)
 	}
+	// A cosign tag has a record of its own, like any other tag.
+	return s.serveManifest(ctx, repo, tag)
+}
 
-	// It is the fallback tag, so build the index from the referrers in the subject's record.
+// buildReferrersIndex returns the index that lists the referrers of an image, such as its signatures. record is
+// the record of the image, as it applies to this group.
+func (s *Site) buildReferrersIndex(ctx context.Context, subject string, record *catalogv1.Record) (registry.Manifest, error) {
 	var referrers []registry.Manifest
-	for _, referrer := range found.projected.GetReferrers() {
-		m, err := s.readManifest(ctx, requestFor(found.projected, referrer.GetDigest(), referrer.GetDigest()))
+	for _, referrer := range record.GetReferrers() {
+		m, err := s.readManifest(ctx, requestFor(record, referrer.GetDigest(), referrer.GetDigest()))
 		if err != nil {
 			return m, s.toRefusal(err)
 		}
@@ -331,17 +337,18 @@ func (s *Site) Blob(ctx context.Context, registryName, digest string) (io.ReadSe
 		return nil, err
 	}
 
-	// In this metric, a miss is a blob that is served, but has to be fetched first.
+	// The metric tells a blob that is already here from one that must be fetched first. So it is determined
+	// before the fetch starts. Unlike countMiss, resultMiss does not mean that the pull has failed.
 	result := resultMiss
 	if s.isLocal(ctx, found.request) {
 		result = resultHit
 	}
 	blob, err := s.openReader(ctx, found)
 	if err != nil {
-		miss := s.toRefusal(err)
+		refusal := s.toRefusal(err)
 		s.countMiss(imageName{repo: repo, reference: found.projected.GetTag()})
-		s.countFailure(miss)
-		return nil, miss
+		s.countFailure(refusal)
+		return nil, refusal
 	}
 
 	s.requests.WithLabelValues(result).Inc()

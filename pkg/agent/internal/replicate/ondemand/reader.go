@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // firstByteTimeout is the longest time for which the response headers are held back while a fetch starts. If
@@ -39,53 +40,64 @@ func (s *Site) openReader(ctx context.Context, c content) (*reader, error) {
 			cancel(err)
 		}
 	})
-
-	req := c.request
-	r := &reader{
-		size: req.Size,
-		release: func() {
-			cancel(nil)
-			stopChecks()
-		},
+	release := func() {
+		cancel(nil)
+		stopChecks()
 	}
 
 	// The registry may have the blob as a layer of an image that the group keeps.
+	req := c.request
 	if s.isInRegistry(ctx, req.Repository, req.Digest, req.Size) {
-		r.open = func(offset int64) (io.ReadCloser, error) {
-			const toEnd = -1
-			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, toEnd)
-		}
-		// A blob in the registry is not verified again, so only the end of ctx can withhold its last byte.
-		r.verify = ctx.Err
-		return r, nil
+		return s.registryReader(ctx, req, release), nil
 	}
 
+	// Otherwise a fetch brings the blob into the spool, the agent's disk cache.
 	f, err := s.joinFetch(c)
 	if err != nil {
-		r.release()
+		release()
 		return nil, err
 	}
-
-	// Tie the reader to the fetch. When the fetch ends, the reader is canceled. When the reader ends, it
-	// leaves the fetch.
-	stopForwarding := context.AfterFunc(f.ctx, func() { cancel(context.Cause(f.ctx)) })
-	context.AfterFunc(ctx, func() {
-		stopForwarding()
-		s.leaveFetch(f)
-	})
+	s.tieToFetch(ctx, cancel, f)
 
 	// Wait a while for the fetch to start, so that an early failure reaches the client with its reason.
 	select {
 	case <-ctx.Done():
-		r.release()
+		release()
 		return nil, context.Cause(ctx)
 	case <-f.started:
 	case <-time.After(firstByteTimeout):
 	}
 
-	r.open = func(offset int64) (io.ReadCloser, error) { return f.stream(ctx, offset) }
-	r.verify = func() error { return f.flight.Wait(ctx) }
-	return r, nil
+	return &reader{
+		size:    req.Size,
+		open:    func(offset int64) (io.ReadCloser, error) { return f.stream(ctx, offset) },
+		verify:  func() error { return f.flight.Wait(ctx) },
+		release: release,
+	}, nil
+}
+
+// registryReader returns a reader for a blob that the registry has.
+func (s *Site) registryReader(ctx context.Context, req transfer.Request, release func()) *reader {
+	const toEnd = -1
+	return &reader{
+		size: req.Size,
+		open: func(offset int64) (io.ReadCloser, error) {
+			return s.Content.OpenBlob(ctx, req.Repository, req.Digest, offset, toEnd)
+		},
+		// A blob in the registry is not verified again, so only the end of ctx can withhold its last byte.
+		verify:  ctx.Err,
+		release: release,
+	}
+}
+
+// tieToFetch ties a reader to the fetch that it has joined. When the fetch ends, the reader is canceled with the
+// same cause. When the reader ends, it leaves the fetch.
+func (s *Site) tieToFetch(readerCtx context.Context, cancelReader context.CancelCauseFunc, f *fetch) {
+	stopWatchingFetch := context.AfterFunc(f.ctx, func() { cancelReader(context.Cause(f.ctx)) })
+	context.AfterFunc(readerCtx, func() {
+		stopWatchingFetch()
+		s.leaveFetch(f)
+	})
 }
 
 // stream opens the blob of a fetch at an offset, and follows it while it arrives. The stream is closed when
@@ -124,8 +136,8 @@ func (r *reader) Read(p []byte) (n int, err error) {
 		return 0, err
 	}
 
-	// If the stream has already delivered wrong bytes, this Read fails. It does so even if a second attempt
-	// has completed the blob since.
+	// verify may have succeeded on a second transfer of the blob. If this stream has delivered wrong bytes from
+	// the first one, its Read still fails.
 	n, err = r.stream.Read(p)
 	r.offset += int64(n)
 	return n, err

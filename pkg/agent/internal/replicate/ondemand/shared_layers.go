@@ -8,11 +8,10 @@ import (
 
 // An image that is served on demand may share layers with images that the group keeps, and these layers are
 // read from the registry. But the registry removes them when newer tags displace the kept images (see
-// subscribe.keep). So the shared layers are copied into the spool.
+// subscribe.keep). So the shared layers are copied into the spool, the agent's disk cache.
 
 // cacheSharedLayers runs copySharedLayers in the background, unless that is already running for the image. It
-// is called for requests for blobs, but not for manifests, so that clients which only poll a tag evict nothing
-// from the spool.
+// is called only when a client requests a blob. So clients that only poll a tag evict nothing from the spool.
 func (s *Site) cacheSharedLayers(c content) {
 	// Root is the digest of the image or referrer that contains the blob.
 	target := c.request.Root
@@ -43,13 +42,17 @@ func (s *Site) copySharedLayers(ctx context.Context, c content) error {
 	}
 
 	for digest, p := range c.image.parts {
-		c.request.Digest = digest
-		c.request.Size = p.size
-		if p.isManifest || !s.isOnlyInRegistry(ctx, c.request) {
+		if p.isManifest {
 			continue
 		}
-		// The fetch finds the blob in the registry, and calls copyFromRegistry.
-		if err := s.startFetch(c); err != nil {
+		layer := c // The layer has the same record and image as the blob that the client has requested.
+		layer.request.Digest = digest
+		layer.request.Size = p.size
+		if !s.isOnlyInRegistry(ctx, layer.request) {
+			continue
+		}
+		// The copy runs as a fetch, so that the limits for fetches apply. The fetch calls copyFromRegistry.
+		if err := s.startFetch(layer); err != nil {
 			return err
 		}
 	}
