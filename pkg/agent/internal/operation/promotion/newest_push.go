@@ -62,16 +62,16 @@ type requestedRef struct {
 // isInCatalog reports whether the user named a digest that the ref's record has or had. No registry has to be
 // asked for such a ref.
 func (pl *Planner) isInCatalog(requested requestedRef) bool {
-	// projected is the record as it applies to headquarters.
+	if requested.digest == "" {
+		return false
+	}
+
+	// fullRecord has the images of all groups, and projected is the record as it applies to headquarters.
 	fullRecord, projected := pl.Desired.Record(requested.ref)
 	for _, t := range catalog.Content(fullRecord) {
 		if t.Descriptor.GetDigest() == requested.digest {
 			return true
 		}
-	}
-
-	if requested.digest == "" {
-		return false
 	}
 	return projected.GetTarget().GetDigest() == requested.digest || slices.Contains(projected.GetHistory(), requested.digest)
 }
@@ -92,8 +92,8 @@ type lookup struct {
 
 // lookUpAtAny asks all members that share one registry about a ref. It returns the first FoundNew or
 // FoundNothing at once, so a member that is down delays nothing. After FoundKept it waits for the other
-// members, because a new member may mistake a push for an old tag. It returns an error only if all members
-// fail.
+// members, because a new member may mistake a push for a tag from before fanout was installed. It returns an
+// error only if all members fail.
 func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best lookupResult) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -113,7 +113,7 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 		if result.err == nil && result.answer.GetFound() != FoundKept {
 			return result
 		}
-		if best.answer == nil {
+		if best.answer == nil { // prefer FoundKept to an error
 			best = result
 		}
 	}
@@ -122,7 +122,7 @@ func (pl *Planner) lookUpAtAny(ctx context.Context, sites []string, ref catalog.
 
 // publishNewestPushes asks the registries of headquarters for new pushes of refs, and publishes them. For a
 // dry run, it publishes nothing and returns the pushes instead. It fails if a new push can't be published. It
-// may also fail if a registry does not answer: checkSilentMember decides that.
+// may also fail if a registry does not answer: checkFailedLookups decides that.
 func (pl *Planner) publishNewestPushes(
 	ctx context.Context, refs []requestedRef, actor string, req *adminv1.StartRolloutRequest,
 ) (pushes map[catalog.Ref]*newPush, warnings []string, err error) {
@@ -135,25 +135,9 @@ func (pl *Planner) publishNewestPushes(
 		return nil, nil, err
 	}
 
-	// A registry that has not answered may have a newer push.
-	for _, l := range lookups {
-		if l.err == nil {
-			continue
-		}
-		hasPush := pushes[l.requested.ref] != nil
-		hasDigest := l.requested.digest != ""
-		if hasDigest && hasPush {
-			continue // another registry has the very image that the user named
-		}
-
-		_, rec := pl.Desired.Record(l.requested.ref)
-		maySkipMember := req.GetSkipOffline() && !hasDigest && NeverMoved(rec)
-		isImageDecided := hasPush || maySkipMember
-		warning, err := pl.checkSilentMember(l.requested, l.site, l.err, isImageDecided)
-		if err != nil {
-			return nil, nil, err
-		}
-		warnings = append(warnings, warning)
+	warnings, err = pl.checkFailedLookups(lookups, pushes, req.GetSkipOffline())
+	if err != nil {
+		return nil, nil, err
 	}
 
 	if req.GetDryRun() {
@@ -231,28 +215,48 @@ func NeverMoved(rec *catalogv1.Record) bool {
 	return digest != "" && !slices.ContainsFunc(rec.GetHistory(), func(earlier string) bool { return earlier != digest })
 }
 
-// checkSilentMember decides whether a promotion may continue although the lookup at a member has failed with
-// err. It returns a warning if so, and otherwise an error. The promotion may continue if:
-//
-//   - the member's version is too old for lookups;
-//   - isImageDecided is true: another registry has a new push, or the user skips offline sites and the tag has only
-//     ever had one image;
-//   - the record was published after the contact to the member was lost, so it counts as the newest push; or
-//   - the member probably shares this site's registry.
-func (pl *Planner) checkSilentMember(
-	requested requestedRef, site string, err error, isImageDecided bool,
-) (warning string, refusal error) {
-	if status.Code(err) == codes.InvalidArgument { // the member does not support PublishRequest.look
-		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",
-			site, requested.ref), nil
-	}
+// checkFailedLookups decides whether a promotion may continue although some registries have not answered, and so
+// may have a newer push. It returns warnings if so, and otherwise an error. pushes has the new pushes that the
+// other registries have reported.
+func (pl *Planner) checkFailedLookups(
+	lookups []*lookup, pushes map[catalog.Ref]*newPush, skipOffline bool,
+) (warnings []string, _ error) {
+	for _, l := range lookups {
+		if l.err == nil {
+			continue
+		}
+		ref := l.requested.ref
+		hasPush := pushes[ref] != nil
+		if hasPush && l.requested.digest != "" {
+			continue // another registry has the very image that the user named
+		}
+		if status.Code(l.err) == codes.InvalidArgument { // the member does not support PublishRequest.look
+			warnings = append(warnings, fmt.Sprintf(
+				"the agent of %s has an older version and can't say whether a newer %s was pushed there", l.site, ref))
+			continue
+		}
 
-	message := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, requested.ref, wording.Of(err))
-	_, rec := pl.Desired.Record(requested.ref)
-	if isImageDecided || pl.wasPublishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
-		return message, nil
+		message := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", l.site, ref, wording.Of(l.err))
+		if !hasPush && pl.needsAnswer(l.site, l.requested, skipOffline) {
+			return nil, status.Errorf(codes.FailedPrecondition, "%s%s", message, pl.adviceForPublished(l.requested))
+		}
+		warnings = append(warnings, message)
 	}
-	return "", status.Errorf(codes.FailedPrecondition, "%s%s", message, pl.adviceForPublished(requested))
+	return warnings, nil
+}
+
+// needsAnswer reports whether the image in the catalog must not be promoted without an answer from a member.
+func (pl *Planner) needsAnswer(site string, requested requestedRef, skipOffline bool) bool {
+	_, rec := pl.Desired.Record(requested.ref)
+	switch {
+	case skipOffline && requested.digest == "" && NeverMoved(rec):
+		return false // the user skips offline sites, and such a tag is unlikely to be pushed again
+	case pl.wasPublishedAfterLoss(rec, site):
+		return false // the record counts as the newest push
+	case pl.Desired.ProbablySharesWith(site):
+		return false // the member has no registry other than this site's
+	}
+	return true
 }
 
 // wasPublishedAfterLoss reports whether a record was published after a member became unreachable, or could no
@@ -267,9 +271,11 @@ func (pl *Planner) wasPublishedAfterLoss(rec *catalogv1.Record, site string) boo
 	// member may be the previous leader. So compare with the time of the election instead.
 	health := overview.FindSite(pl.Node.Health(), site)
 	isSilent := states.OfSite(health).IsSilent()
-	elected := pl.Node.RootSince()
+	elected := pl.Node.RootSince() // the root is the leader
 	sinceElection := !elected.IsZero() && !published.Before(elected)
-	return isSilent && sinceElection && rec.GetOrigin() != site
+	// If the member has published the record itself, it was still working then.
+	isFromOtherSite := rec.GetOrigin() != site
+	return isSilent && sinceElection && isFromOtherSite
 }
 
 // lostSince returns the time since which a member is unreachable or can't read its registry. It returns the

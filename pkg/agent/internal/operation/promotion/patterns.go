@@ -41,77 +41,108 @@ const (
 func (pl *Planner) expandPatterns(
 	ctx context.Context, refs []string, user string,
 ) (expanded, warnings []string, err error) {
+	search := patternSearch{
+		Planner:           pl,
+		user:              user,
+		namedRepositories: map[string]bool{},
+		findNew:           sync.OnceValues(func() ([]string, []string) { return pl.findNewRepositories(ctx) }),
+	}
 	seenRefs := map[string]bool{}
-	namedRepositories := map[string]bool{}
 	for _, text := range refs {
 		name, _, _ := strings.Cut(text, "@")
 		seenRefs[name] = true
-		repository := ""
-		if colon := strings.LastIndexByte(name, ':'); colon >= 0 {
-			repository = name[:colon]
-		}
-		namedRepositories[repository] = true
+		repository, _, _ := cutTag(name)
+		search.namedRepositories[repository] = true
 	}
-	isInNamedRepository := func(ref catalog.Ref) bool { return namedRepositories[ref.Repository] }
-
-	// The registry is listed only if there is a pattern, and only once for all patterns.
-	findNew := sync.OnceValues(func() ([]string, []string) { return pl.findNewRepositories(ctx) })
 
 	for _, text := range refs {
-		colon := strings.LastIndexByte(text, ':')
-		if colon < 0 || !plan.IsPattern(text[:colon]) {
+		repositoryPattern, tag, hasTag := cutTag(text)
+		if !hasTag || !plan.IsPattern(repositoryPattern) {
 			expanded = append(expanded, text)
 			continue
 		}
-		repositoryPattern := text[:colon]
-		tag := text[colon+1:]
-		if err := pattern.Repositories.Check(repositoryPattern); err != nil {
-			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
+
+		found, patternWarnings, err := search.expand(ctx, repositoryPattern, tag)
+		if err != nil {
+			return nil, nil, err
 		}
-
-		newRepositories, unread := findNew()
-		found, withoutTag := pl.matchPattern(repositoryPattern, tag, newRepositories)
-		matchCount := len(found) + len(withoutTag)
-		found = slices.DeleteFunc(found, isInNamedRepository)
-		withoutTag = slices.DeleteFunc(withoutTag, isInNamedRepository)
-
-		// Where the catalog lacks the tag, a registry may have a push that is not published yet.
-		pushed, whyIncomplete := pl.findPushedRefs(ctx, withoutTag, user)
-		found = append(found, pushed...)
-		withoutTag = slices.DeleteFunc(withoutTag, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
-
-		var caveats []string
-		if whyIncomplete != "" {
-			caveats = append(caveats, "a push for "+text+" may be missing: "+whyIncomplete)
-		}
-		for _, reason := range unread {
-			caveats = append(caveats, text+" may leave out new repositories, unless you name them: "+reason)
-		}
-
-		// It is an error if the pattern finds no image, unless all its repositories are named explicitly.
-		// matchCount still includes the named repositories, and the two lists do not.
-		allAreNamed := matchCount > 0 && len(withoutTag) == 0
-		if len(found) == 0 && !allAreNamed {
-			return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
-				phrase.Count(len(withoutTag), "repository matches", "repositories match"), tag,
-				strings.Join(append(caveats, "'fanoutctl images' lists the tags"), "; "))
-		}
-
-		slices.SortFunc(found, catalog.Ref.Compare)
+		warnings = append(warnings, patternWarnings...)
 		for _, ref := range found {
 			if !seenRefs[ref.String()] { // an earlier pattern may have found the same ref
 				expanded = append(expanded, ref.String())
 				seenRefs[ref.String()] = true
 			}
 		}
-
-		if len(withoutTag) > 0 {
-			warnings = append(warnings,
-				fmt.Sprintf("%s leaves out %s, without a tag %s", text, listRepositories(withoutTag), tag))
-		}
-		warnings = append(warnings, caveats...)
 	}
 	return expanded, warnings, nil
+}
+
+// cutTag splits a ref or a pattern at its last colon. Without a colon, both parts are empty.
+func cutTag(text string) (repository, tag string, ok bool) {
+	colon := strings.LastIndexByte(text, ':')
+	if colon < 0 {
+		return "", "", false
+	}
+	return text[:colon], text[colon+1:], true
+}
+
+// patternSearch holds what the patterns of one request share.
+type patternSearch struct {
+	*Planner
+	user string
+	// namedRepositories are the repositories that the request names explicitly.
+	namedRepositories map[string]bool
+	// findNew calls findNewRepositories at most once, since that lists the whole registry.
+	findNew func() (added, unread []string)
+}
+
+// expand returns the sorted refs that one pattern adds to the request, and the warnings about that pattern.
+func (s patternSearch) expand(
+	ctx context.Context, repositoryPattern, tag string,
+) (found []catalog.Ref, warnings []string, _ error) {
+	if err := pattern.Repositories.Check(repositoryPattern); err != nil {
+		return nil, nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+
+	newRepositories, unread := s.findNew()
+	found, withoutTag := s.matchPattern(repositoryPattern, tag, newRepositories)
+	matchesAnyRepository := len(found)+len(withoutTag) > 0
+
+	isNamed := func(ref catalog.Ref) bool { return s.namedRepositories[ref.Repository] }
+	found = slices.DeleteFunc(found, isNamed)
+	withoutTag = slices.DeleteFunc(withoutTag, isNamed)
+	allAreNamed := matchesAnyRepository && len(found)+len(withoutTag) == 0
+
+	// Where the catalog lacks the tag, a registry may have a push that is not published yet.
+	pushed, whyIncomplete := s.findPushedRefs(ctx, withoutTag, s.user)
+	found = append(found, pushed...)
+	withoutTag = slices.DeleteFunc(withoutTag, func(ref catalog.Ref) bool { return slices.Contains(pushed, ref) })
+
+	text := repositoryPattern + ":" + tag
+	caveats := describeCaveats(text, whyIncomplete, unread)
+	if len(found) == 0 && !allAreNamed {
+		return nil, nil, status.Errorf(codes.NotFound, "%s matches no image: %s, and none has the tag %s; %s", text,
+			phrase.Count(len(withoutTag), "repository matches", "repositories match"), tag,
+			strings.Join(append(caveats, "'fanoutctl images' lists the tags"), "; "))
+	}
+
+	if len(withoutTag) > 0 {
+		warnings = append(warnings, fmt.Sprintf("%s leaves out %s, without a tag %s", text, listRepositories(withoutTag), tag))
+	}
+	slices.SortFunc(found, catalog.Ref.Compare)
+	return found, append(warnings, caveats...), nil
+}
+
+// describeCaveats explains why the search for the pattern text may have missed images. whyIncomplete comes from
+// findPushedRefs, and unread from findNewRepositories.
+func describeCaveats(text, whyIncomplete string, unread []string) (caveats []string) {
+	if whyIncomplete != "" {
+		caveats = append(caveats, "a push for "+text+" may be missing: "+whyIncomplete)
+	}
+	for _, reason := range unread {
+		caveats = append(caveats, text+" may leave out new repositories, unless you name them: "+reason)
+	}
+	return caveats
 }
 
 // matchPattern returns a ref with the given tag for each repository that matches a pattern. found has the refs
@@ -191,64 +222,83 @@ func (pl *Planner) findPushedRefs(
 	return askAll(ctx, slices.Sorted(maps.Keys(membersByFirst)), refs, hasPush)
 }
 
-// askAll calls serves for each member and each ref, and returns the refs for which any call returned true.
+// askAll calls hasPush for each member and each ref, and returns the refs for which any call returned true.
 // whyIncomplete describes the first member that could not be asked about all refs, and is empty if there is none.
 //
 // Only the time is limited. A limit on the number of refs would leave services out of a large release. Each
 // member has its own goroutines, so a member that hangs does not keep the others from being asked.
 func askAll(
-	ctx context.Context, members []string, refs []catalog.Ref,
-	serves func(context.Context, string, catalog.Ref) (bool, error),
+	ctx context.Context, members []string, refs []catalog.Ref, hasPush pushQuestion,
 ) (found []catalog.Ref, whyIncomplete string) {
 	ctx, cancel := context.WithTimeout(ctx, patternTimeout)
 	defer cancel()
 
-	type answer struct {
-		serves bool
-		err    error
-	}
-	answers := make([][]answer, len(members)) // by member, and then by ref
+	answers := make([][]pushAnswer, len(members)) // by member, and then by ref
 	var asking sync.WaitGroup
 	for m, site := range members {
-		answers[m] = make([]answer, len(refs))
-		asking.Go(func() {
-			var g errgroup.Group
-			g.SetLimit(parallelLookups)
-			for i, ref := range refs {
-				g.Go(func() error {
-					a := &answers[m][i]
-					a.err = ctx.Err()
-					if a.err == nil {
-						a.serves, a.err = serves(ctx, site, ref)
-					}
-					return nil
-				})
-			}
-			_ = g.Wait() // each answer has its own error
-		})
+		asking.Go(func() { answers[m] = askMember(ctx, site, refs, hasPush) })
 	}
 	asking.Wait()
 
 	for i, ref := range refs {
-		servesRef := func(ofMember []answer) bool { return ofMember[i].err == nil && ofMember[i].serves }
-		if slices.ContainsFunc(answers, servesRef) {
+		saysYes := func(ofMember []pushAnswer) bool { return ofMember[i].err == nil && ofMember[i].hasPush }
+		if slices.ContainsFunc(answers, saysYes) {
 			found = append(found, ref)
 		}
 	}
-
 	for m, site := range members {
-		failed := slices.DeleteFunc(answers[m], func(a answer) bool { return a.err == nil })
-		switch {
-		case len(failed) == 0:
-			// The member has answered for all refs.
-		case len(failed) < len(refs) && ctx.Err() != nil:
-			return found, fmt.Sprintf("%s could check only %d of %d repositories in time; name the new images, or use a narrower pattern",
-				site, len(refs)-len(failed), len(refs))
-		default:
-			return found, site + " can't be asked: " + wording.Of(failed[0].err)
+		if why := describeFailures(ctx, site, answers[m]); why != "" {
+			return found, why
 		}
 	}
 	return found, ""
+}
+
+// pushQuestion asks a member whether its registry has a new push of a ref.
+type pushQuestion func(ctx context.Context, site string, ref catalog.Ref) (bool, error)
+
+// pushAnswer is the result of a pushQuestion.
+type pushAnswer struct {
+	hasPush bool
+	err     error
+}
+
+// askMember asks one member about each ref, and returns the answers in the order of refs.
+func askMember(ctx context.Context, site string, refs []catalog.Ref, hasPush pushQuestion) []pushAnswer {
+	answers := make([]pushAnswer, len(refs))
+	var g errgroup.Group
+	g.SetLimit(parallelLookups)
+	for i, ref := range refs {
+		g.Go(func() error {
+			if err := ctx.Err(); err != nil {
+				answers[i].err = err
+				return nil
+			}
+			answers[i].hasPush, answers[i].err = hasPush(ctx, site, ref)
+			return nil
+		})
+	}
+	_ = g.Wait() // each answer has its own error
+	return answers
+}
+
+// describeFailures explains why some answers of a member are errors. It returns "" if none is.
+func describeFailures(ctx context.Context, site string, answers []pushAnswer) string {
+	var errs []error
+	for _, a := range answers {
+		if a.err != nil {
+			errs = append(errs, a.err)
+		}
+	}
+	if len(errs) == 0 {
+		return ""
+	}
+
+	if checked := len(answers) - len(errs); checked > 0 && ctx.Err() != nil {
+		return fmt.Sprintf("%s could check only %d of %d repositories in time; name the new images, or use a narrower pattern",
+			site, checked, len(answers))
+	}
+	return site + " can't be asked: " + wording.Of(errs[0])
 }
 
 // listRepositories returns the repositories of some refs as a text, which names at most maxNamed of them.

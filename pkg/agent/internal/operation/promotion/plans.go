@@ -30,28 +30,7 @@ func (pl *Planner) CheckPlan(
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 
-		groups := pl.planGroups(pl.Node.Health())
-		if next != nil {
-			labels := groupconfig.Labels(snap, pl.Config.Group, next)
-			for i, g := range groups {
-				groups[i].Labels = labels[g.Path]
-			}
-		}
-
-		// Try to assign today's groups to the plan's waves. A failure is only a warning, since the groups or
-		// the configuration may follow later.
-		resolved, advice, err := plan.Resolve(p, groups)
-		if err == nil {
-			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
-		}
-		if err != nil {
-			warnings = append(warnings, "promotions with this plan fail until this is fixed: "+
-				strings.ReplaceAll(err.Error(), "\n", "; "))
-		}
-		for _, w := range advice {
-			warnings = append(warnings, w.String())
-		}
-
+		warnings = pl.planWarnings(snap, p, next)
 		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
 	}
 
@@ -64,6 +43,31 @@ func (pl *Planner) CheckPlan(
 	return warnings, changes, nil
 }
 
+// planWarnings tries to assign today's groups to the waves of a plan, as a promotion would. A failure is only a
+// warning, since the groups or the configuration may follow later. next is as for CheckPlan.
+func (pl *Planner) planWarnings(snap *catalog.Snapshot, p *plan.Plan, next *catalogv1.GroupConfigs) (warnings []string) {
+	groups := pl.planGroups(pl.Node.Health())
+	if next != nil {
+		labels := groupconfig.Labels(snap, pl.Config.Group, next)
+		for i, g := range groups {
+			groups[i].Labels = labels[g.Path]
+		}
+	}
+
+	resolved, advice, err := plan.Resolve(p, groups)
+	if err == nil {
+		err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
+	}
+	if err != nil {
+		warnings = append(warnings, "promotions with this plan fail until this is fixed: "+
+			strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
+	for _, w := range advice {
+		warnings = append(warnings, w.String())
+	}
+	return warnings
+}
+
 func noPlanError(name string) error {
 	return status.Errorf(codes.NotFound, "headquarters keeps no plan %q; 'fanoutctl get plans' lists those that it keeps", name)
 }
@@ -74,6 +78,7 @@ func (pl *Planner) planGroups(health tree.HealthView) (out []plan.Group) {
 	for _, g := range health.Groups {
 		labels := rollout.Labels(snap, g)
 		if g.GetGroup() == pl.Config.Group {
+			// The other groups report their own configuration. That of headquarters is in the catalog.
 			labels = groupconfig.Resolve(groupconfig.Own(snap.Settings()), snap.GroupConfigs(), g.GetGroup()).GetLabels()
 		}
 		out = append(out, plan.Group{Path: g.GetGroup(), Labels: labels})

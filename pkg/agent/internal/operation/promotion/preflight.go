@@ -11,6 +11,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -41,90 +42,115 @@ type itemContent struct {
 	bytes, largest int64
 }
 
+// preflight holds what one call of Preflight knows about a rollout before it asks whether the sites are ready.
+type preflight struct {
+	*Planner
+	rollout *catalogv1.Rollout
+	snap    *catalog.Snapshot
+	// view has the last reports of the sites.
+	view tree.HealthView
+	// contents has an entry for each item of the rollout.
+	contents []itemContent
+	// servedAt has, by site, what its registry serves now for each item.
+	servedAt map[string][]*adminv1.SiteRef
+	// A site in shadow mode does not change its registry, except in the repositories that takeovers name.
+	takeovers []catalog.Takeover
+}
+
 // Preflight describes each site that a rollout would wait for: its state, the images that it serves now, the
 // content that it lacks, and whether it is ready to receive that content. It is part of a dry run.
-//
-// It starts from the sites' last reports. It then asks each site whether it is ready, estimates the transfer
-// times, and adds warnings. In the result, Shows has the digest that the site serves now for each item of the
-// rollout.
 func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor string) []*adminv1.PreflightSite {
-	snap := pl.Node.Catalog()
-	var refs []catalog.Ref
-	var contents []itemContent
-	for _, item := range r.GetItems() {
-		ref := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
-		refs = append(refs, ref)
-		bytes, largest := pl.Content.ContentSize(ctx, item.GetSourceRepository(), item.GetTarget())
-		contents = append(contents, itemContent{ref: ref, bytes: bytes, largest: largest})
-	}
-
+	p := pl.newPreflight(ctx, r)
 	waveOf := map[string]string{}
 	for _, g := range r.GetGroups() {
 		waveOf[g.GetGroup()] = r.GetWaves()[g.GetWave()].GetName()
 	}
 
-	// Ask the sites what their registries serve now.
-	servedAt := map[string][]*adminv1.SiteRef{}
-	for _, s := range pl.Overview.RolloutSites(ctx, false /* watch */, r) {
-		servedAt[s.GetSite()] = s.GetRefs()[:len(refs)] // the refs of the unchanged items follow, and are cut off
-	}
-
-	// Describe each site by its last report. needs[i] is the content that sites[i] needs.
-	view := pl.Node.Health(refs...)
-	// A site in shadow mode does not change its registry, except in the repositories that takeovers name.
-	takeovers := catalog.Takeovers(snap.Access())
 	var sites []*adminv1.PreflightSite
-	var needs [][]*adminv1.Need
+	var needs [][]*adminv1.Need // needs[i] is the content that sites[i] needs
 	shadowDetails := map[string]string{}
-	for _, health := range view.Sites {
+	for _, health := range p.view.Sites {
 		wave, isInRollout := waveOf[health.GetGroup()]
-		if !isInRollout || !verdicts.CountsInRollouts(health, view.Group(health.GetGroup()), view.Sites) {
+		if !isInRollout || !verdicts.CountsInRollouts(health, p.view.Group(health.GetGroup()), p.view.Sites) {
 			continue
 		}
 
-		site := &adminv1.PreflightSite{
-			Site:   health.GetSite(),
-			Group:  health.GetGroup(),
-			Wave:   wave,
-			State:  string(states.OfSite(health)),
-			Reason: health.GetReason(),
-			Shows:  make([]string, len(refs)),
-		}
-		for i, ref := range servedAt[health.GetSite()] {
-			site.Shows[i] = ref.GetDigest()
-		}
-		shadowDetails[health.GetSite()] = pl.describeShadowedTags(takeovers, r, health, site.Shows)
-
-		var siteNeeds []*adminv1.Need
-		for i, item := range r.GetItems() {
-			if rollout.OnlyWatches(takeovers, health, item.GetRepository()) {
-				continue // the site is in shadow mode, and gets nothing of this repository
-			}
-			need := &adminv1.Need{
-				Repository: item.GetRepository(),
-				Bytes:      pl.missingBytes(snap, view, health, item, contents[i]),
-				Largest:    contents[i].largest,
-				Digest:     item.GetTarget().GetDigest(),
-			}
-
-			// Counted is the number of bytes that may count against the registry's quota. An image from another
-			// repository is only mounted, but the quota counts its whole size.
-			isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
-			isServed := site.Shows[i] == item.GetTarget().GetDigest()
-			if isFromOtherRepository && !isServed && pl.Overview.Subscribes(health.GetGroup(), item.GetRepository()) {
-				need.Counted = contents[i].bytes
-			}
-			site.BytesMissing += need.GetBytes()
-			siteNeeds = append(siteNeeds, need)
-		}
-		sites = append(sites, site)
+		served := p.servedDigests(health.GetSite())
+		shadowDetails[health.GetSite()] = pl.describeShadowedTags(p.takeovers, r, health, served)
+		siteNeeds, bytesMissing := p.needsOf(health, served)
 		needs = append(needs, siteNeeds)
+		sites = append(sites, &adminv1.PreflightSite{
+			Site:         health.GetSite(),
+			Group:        health.GetGroup(),
+			Wave:         wave,
+			State:        string(states.OfSite(health)),
+			Reason:       health.GetReason(),
+			Shows:        served,
+			BytesMissing: bytesMissing,
+		})
 	}
 
 	ready := pl.askAllReady(ctx, sites, needs, actor)
-	estimateTransferTimes(r, sites, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
-	pl.addSiteWarnings(snap, view, r, sites, shadowDetails)
+	estimateTransferTimes(r, sites, ready, budgets.NewLimits(p.snap, pl.Config.Group, p.view.Groups), pl.Env.Now())
+	pl.addSiteWarnings(p.snap, p.view, r, sites, shadowDetails)
 	return sites
+}
+
+// newPreflight reads the sizes of a rollout's images, and asks the sites what their registries serve now.
+func (pl *Planner) newPreflight(ctx context.Context, r *catalogv1.Rollout) *preflight {
+	p := &preflight{Planner: pl, rollout: r, snap: pl.Node.Catalog(), servedAt: map[string][]*adminv1.SiteRef{}}
+	var sourceRefs []catalog.Ref
+	for _, item := range r.GetItems() {
+		ref := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
+		sourceRefs = append(sourceRefs, ref)
+		bytes, largest := pl.Content.ContentSize(ctx, item.GetSourceRepository(), item.GetTarget())
+		p.contents = append(p.contents, itemContent{ref: ref, bytes: bytes, largest: largest})
+	}
+
+	for _, s := range pl.Overview.RolloutSites(ctx, false /* watch */, r) {
+		// A site lists the refs of r.Items first. Those of r.Unchanged follow, and are not needed.
+		p.servedAt[s.GetSite()] = s.GetRefs()[:len(r.GetItems())]
+	}
+
+	p.view = pl.Node.Health(sourceRefs...)
+	p.takeovers = catalog.Takeovers(p.snap.Access())
+	return p
+}
+
+// servedDigests returns, for each item of the rollout, the digest that a site serves now, or "".
+func (p *preflight) servedDigests(site string) []string {
+	served := make([]string, len(p.rollout.GetItems()))
+	for i, ref := range p.servedAt[site] {
+		served[i] = ref.GetDigest()
+	}
+	return served
+}
+
+// needsOf returns the content that a site needs for the rollout, and the total of the bytes that it lacks.
+// served is the result of servedDigests for that site.
+func (p *preflight) needsOf(health *treev1.SiteHealth, served []string) (needs []*adminv1.Need, bytesMissing int64) {
+	for i, item := range p.rollout.GetItems() {
+		if rollout.OnlyWatches(p.takeovers, health, item.GetRepository()) {
+			continue // the site is in shadow mode, and gets nothing of this repository
+		}
+		need := &adminv1.Need{
+			Repository: item.GetRepository(),
+			Bytes:      p.missingBytes(p.snap, p.view, health, item, p.contents[i]),
+			Largest:    p.contents[i].largest,
+			Digest:     item.GetTarget().GetDigest(),
+		}
+
+		// Counted is the number of bytes that may count against the registry's quota. An image from another
+		// repository is only mounted, but the quota counts its whole size.
+		isFromOtherRepository := item.GetRepository() != item.GetSourceRepository()
+		isServed := served[i] == item.GetTarget().GetDigest()
+		if isFromOtherRepository && !isServed && p.Overview.Subscribes(health.GetGroup(), item.GetRepository()) {
+			need.Counted = p.contents[i].bytes
+		}
+		bytesMissing += need.GetBytes()
+		needs = append(needs, need)
+	}
+	return needs, bytesMissing
 }
 
 // addSiteWarnings adds warnings to each site's checks: about shadow mode, about images that are missing since
@@ -161,11 +187,14 @@ func (pl *Planner) addSiteWarnings(
 func (pl *Planner) refsNotRefilled(
 	snap *catalog.Snapshot, r *catalogv1.Rollout, site *adminv1.PreflightSite,
 ) (refs []string) {
+	if isHeadquarters := site.GetGroup() == pl.Config.Group; !isHeadquarters {
+		return nil
+	}
 	for i, item := range r.GetItems() {
 		rec, _ := snap.Get(destinationRef(item))
 		previous := catalog.ShownBy(rec, site.GetGroup())
 		isMissing := previous != "" && site.GetShows()[i] != previous
-		if site.GetGroup() == pl.Config.Group && isMissing && recovery.HistoryOf(snap).IsRestored(rec, previous) {
+		if isMissing && recovery.HistoryOf(snap).IsRestored(rec, previous) {
 			refs = append(refs, catalog.RefOf(rec).String())
 		}
 	}

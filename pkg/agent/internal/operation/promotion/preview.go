@@ -59,13 +59,29 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 // Versions describes for each ref of a rollout which images the waves serve now (the field Now), and which
 // image they would get (the field To). It also marks the downgrades.
 func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv1.VersionChange {
+	items := slices.Concat(r.GetItems(), r.GetUnchanged())
+	changes := pl.readVersions(ctx, r, items)
+
+	tags := sourceTags(pl.Node.Catalog())
+	for i, change := range changes {
+		useTagsAsVersions(change, items[i], tags)
+		for _, current := range change.GetNow() {
+			current.Backwards = isDowngrade(change.GetTo(), current)
+		}
+	}
+	return changes
+}
+
+// readVersions returns a change for each item, with the labels of the new image and of the current ones. It
+// reads the images concurrently.
+func (pl *Planner) readVersions(
+	ctx context.Context, r *catalogv1.Rollout, items []*catalogv1.RolloutItem,
+) []*adminv1.VersionChange {
 	ctx, cancel := context.WithTimeout(ctx, imagesTimeout)
 	defer cancel()
 
-	// Read the labels of the new images and of the current ones concurrently.
 	var g errgroup.Group
 	g.SetLimit(parallelImages)
-	items := slices.Concat(r.GetItems(), r.GetUnchanged())
 	changes := make([]*adminv1.VersionChange, len(items))
 	for i, item := range items {
 		change := pl.currentImages(r, item)
@@ -85,22 +101,20 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 		}
 	}
 	_ = g.Wait() // labels that can't be read are left out
-
-	// If an image has no version label, the tag from which it is or was promoted stands in for it.
-	tags := sourceTags(pl.Node.Catalog())
-	for i, change := range changes {
-		item := items[i]
-		// "1.4 --as live" and "1.4" both give the version 1.4, but "latest" alone gives no version.
-		if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
-			change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
-		}
-		for _, current := range change.GetNow() {
-			key := promotedImage{item.GetRepository(), item.GetTag(), current.GetImage().GetDigest()}
-			current.Image.Version = cmp.Or(current.GetImage().GetVersion(), tags[key])
-			current.Backwards = isDowngrade(change.GetTo(), current)
-		}
-	}
 	return changes
+}
+
+// useTagsAsVersions gives each image of a change that has no version label a substitute: the tag from which it
+// is or was promoted. tags is the result of sourceTags.
+func useTagsAsVersions(change *adminv1.VersionChange, item *catalogv1.RolloutItem, tags map[promotedImage]string) {
+	// "1.4 --as live" and "1.4" both give the version 1.4, but "latest" alone gives no version.
+	if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
+		change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
+	}
+	for _, current := range change.GetNow() {
+		key := promotedImage{item.GetRepository(), item.GetTag(), current.GetImage().GetDigest()}
+		current.Image.Version = cmp.Or(current.GetImage().GetVersion(), tags[key])
+	}
 }
 
 // promotedImage is an image that a rollout brought to a ref.
@@ -125,10 +139,11 @@ func isDowngrade(next *adminv1.ImageVersion, current *adminv1.VersionChange_Now)
 	if !isOlder(next, withTagAsVersion(current.GetImage(), current.GetTag())) {
 		return false
 	}
-	// next is older. That is no downgrade if it gets a new tag and was built later, like a fix 1.4.7 next to
-	// 2.0.0. Both images then stay.
-	replacesCurrent := current.GetTag() == "" // see servedImage
-	return replacesCurrent || !isBuiltLater(next, current.GetImage())
+	// current has a tag only if it is served under another tag than the promoted one. Both images then stay.
+	// That is no downgrade if next was built later, like a fix 1.4.7 next to 2.0.0.
+	bothStay := current.GetTag() != ""
+	isFixOfOlderVersion := bothStay && isBuiltLater(next, current.GetImage())
+	return !isFixOfOlderVersion
 }
 
 // withTagAsVersion returns a copy of v for comparisons, in which tag is the version if the image has no
@@ -212,12 +227,8 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 		ref := destinationRef(item)
 		digest := item.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
-		hasOtherImage := func(g *catalogv1.RolloutGroup) bool {
-			served := catalog.ShownBy(rec, g.GetGroup())
-			return served != "" && served != digest
-		}
-		pushed := isOnlyPushed(rec, headquarters) && catalog.ShownBy(rec, headquarters) == digest
-		if pushed && slices.ContainsFunc(r.GetGroups(), hasOtherImage) {
+		isServedThroughPush := isOnlyPushed(rec, headquarters) && catalog.ShownBy(rec, headquarters) == digest
+		if isServedThroughPush && anyServesOtherImage(r.GetGroups(), rec, digest) {
 			moved = append(moved, ref.String())
 		}
 	}
@@ -227,6 +238,15 @@ func aheadOfWaveWarnings(snap *catalog.Snapshot, r *catalogv1.Rollout, headquart
 	}
 	return []string{"the push has already moved " + phrase.List(moved, maxDetailed) + " at headquarters, so servers that " +
 		"pull there wait for no wave; to avoid that, push another tag and promote it with --as"}
+}
+
+// anyServesOtherImage reports whether one of the groups has a record's tag, but not with the given digest. The
+// tag is then not new.
+func anyServesOtherImage(groups []*catalogv1.RolloutGroup, rec *catalogv1.Record, digest string) bool {
+	return slices.ContainsFunc(groups, func(g *catalogv1.RolloutGroup) bool {
+		served := catalog.ShownBy(rec, g.GetGroup())
+		return served != "" && served != digest
+	})
 }
 
 // downgradeWarnings returns a warning about the refs that would go back to an older image. It returns nil if

@@ -49,17 +49,13 @@ func (pl *Planner) FindReleased(
 		return pl.existingResponse(ctx, snap, lastApplied, req.GetDryRun()), nil
 	}
 
-	// Refuse the file if it was applied before the last one.
 	for _, earlier := range slices.Backward(appliedFiles) {
 		if earlier.GetRelease().GetSha256() != file.GetSha256() {
 			continue
 		}
 
 		advice := "to go back to it, add --again"
-		r := snap.Rollout(lastApplied.GetRollout())
-		// A rollout is settled once its result is final.
-		canRollBack := r != nil && !r.GetSettled()
-		if canRollBack && directlyFollows(appliedFiles, lastApplied, file.GetSha256()) {
+		if rollbackReturnsTo(snap, appliedFiles, lastApplied, file.GetSha256()) {
 			advice = "to go back, roll back " + lastApplied.GetRollout() + ", or add --again"
 		}
 		return nil, status.Errorf(codes.FailedPrecondition, "this file was released before, with rollout %s at %s, and %s "+
@@ -96,8 +92,9 @@ func (pl *Planner) existingResponse(
 }
 
 // lastReleased returns the release that counts as the last one, for a request whose file has the hash fileHash.
-// That is the newest release that was not rolled back, since the groups have returned to it. But a release of
-// the requested file counts even if it was rolled back. If no release counts, it returns the newest one.
+// It skips releases that were rolled back, since the groups have returned to an earlier one. But it never skips
+// the requested file itself, so a repeated request finds that file's rollout. If all releases are skipped, it
+// returns the newest one.
 //
 // appliedFiles is ordered from old to new, and must not be empty.
 func lastReleased(appliedFiles []*catalogv1.Released, fileHash string) *catalogv1.Released {
@@ -114,11 +111,19 @@ func isInEffect(released *catalogv1.Released) bool {
 	return released.GetPhase() != catalog.RolloutRolledBack && released.GetPhase() != catalog.RolloutRollingBack
 }
 
-// directlyFollows reports whether the groups had the file with the given hash just before the release next. A
-// rollback of next then returns them to that file. next must be an element of appliedFiles, which is ordered
-// from old to new.
-func directlyFollows(appliedFiles []*catalogv1.Released, next *catalogv1.Released, fileHash string) bool {
-	for _, released := range slices.Backward(appliedFiles[:slices.Index(appliedFiles, next)]) {
+// rollbackReturnsTo reports whether the release last can be rolled back, and the groups would then have the file
+// with the given hash. last must be an element of appliedFiles, which is ordered from old to new.
+func rollbackReturnsTo(
+	snap *catalog.Snapshot, appliedFiles []*catalogv1.Released, last *catalogv1.Released, fileHash string,
+) bool {
+	// A rollout is settled once its result is final.
+	if r := snap.Rollout(last.GetRollout()); r == nil || r.GetSettled() {
+		return false
+	}
+
+	// A rollback returns to the release that was in effect before.
+	earlierFiles := appliedFiles[:slices.Index(appliedFiles, last)]
+	for _, released := range slices.Backward(earlierFiles) {
 		if isInEffect(released) {
 			return released.GetRelease().GetSha256() == fileHash && released.GetPhase() == catalog.RolloutSucceeded
 		}
@@ -129,24 +134,24 @@ func directlyFollows(appliedFiles []*catalogv1.Released, next *catalogv1.Release
 // CheckUnderWay refuses a release while another release of the same product is under way, unless the request
 // has the option --supersede. The catalog alone would let both run if they have different tags.
 func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
-	for _, r := range runningRolloutsOf(pl.Node.Catalog(), req.GetRelease()) {
-		if !req.GetSupersede() {
-			return status.Errorf(codes.FailedPrecondition, "%s %s is under way with rollout %s, which is %s: wait for its end, "+
-				"or replace it with --supersede", r.GetRelease().GetName(), r.GetRelease().GetVersion(), r.GetId(), r.GetPhase())
-		}
+	running := runningRolloutsOf(pl.Node.Catalog(), req.GetRelease())
+	if len(running) == 0 || req.GetSupersede() {
+		return nil
 	}
-	return nil
+	r := running[0]
+	return status.Errorf(codes.FailedPrecondition, "%s %s is under way with rollout %s, which is %s: wait for its end, "+
+		"or replace it with --supersede", r.GetRelease().GetName(), r.GetRelease().GetVersion(), r.GetId(), r.GetPhase())
 }
 
 // runningRolloutsOf returns the running rollouts whose release files have the same name as file. It returns
 // none if file is nil.
 func runningRolloutsOf(snap *catalog.Snapshot, file *catalogv1.ReleaseFile) []*catalogv1.Rollout {
-	isRunning := func(r *catalogv1.Rollout) bool {
-		return file != nil && r.GetRelease().GetName() == file.GetName() && !catalog.Ended(r)
+	if file == nil {
+		return nil
 	}
 	var rollouts []*catalogv1.Rollout
 	for _, r := range snap.Rollouts() {
-		if isRunning(r) {
+		if r.GetRelease().GetName() == file.GetName() && !catalog.Ended(r) {
 			rollouts = append(rollouts, r)
 		}
 	}
@@ -163,17 +168,20 @@ func (pl *Planner) SupersededRollouts(
 	}
 
 	snap := pl.Node.Catalog()
-	add := func(r *catalogv1.Rollout) {
-		if r != nil && !slices.ContainsFunc(out, func(x *catalogv1.Rollout) bool { return x.GetId() == r.GetId() }) {
-			out = append(out, r)
+	var affected []*catalogv1.Rollout
+	for _, item := range items {
+		if r := snap.ActiveRollout(destinationRef(item)); r != nil {
+			affected = append(affected, r)
 		}
 	}
+	affected = append(affected, endedByRelease(snap, req.GetRelease(), req.GetOthers())...)
 
-	for _, item := range items {
-		add(snap.ActiveRollout(destinationRef(item)))
-	}
-	for _, r := range endedByRelease(snap, req.GetRelease(), req.GetOthers()) {
-		add(r)
+	seen := map[string]bool{}
+	for _, r := range affected {
+		if !seen[r.GetId()] {
+			seen[r.GetId()] = true
+			out = append(out, r)
+		}
 	}
 	return out
 }

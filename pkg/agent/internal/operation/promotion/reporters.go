@@ -34,9 +34,13 @@ const askTimeout = 2 * time.Second
 func (pl *Planner) CheckReporters(
 	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
 ) (warnings []string, err error) {
-	isFirstWave := true
+	if len(items) == 0 {
+		return nil, nil
+	}
+
+	isFirstWave := true // of those that wait for health
 	for _, wave := range p.GetWaves() {
-		if !wave.GetAwaitHealthy() || len(items) == 0 {
+		if !wave.GetAwaitHealthy() {
 			continue
 		}
 
@@ -49,13 +53,11 @@ func (pl *Planner) CheckReporters(
 
 		lacking := pl.groupsWithoutReporter(subscribed)
 		names := phrase.List(lacking, maxListedInWarning)
-		switch len(lacking) {
-		case 0:
-			// No group is known to lack a reporter.
-		case len(subscribed):
+		if len(lacking) == len(subscribed) {
 			return nil, status.Errorf(codes.FailedPrecondition, "wave %s awaits health, but none of its groups has a reporter: %s; "+
 				"set one up (see 'fanoutctl report --help'), or write 'await: delivered' in that wave", wave.GetName(), names)
-		default:
+		}
+		if len(lacking) > 0 {
 			warnings = append(warnings, fmt.Sprintf("wave %s awaits health, and will wait for groups that have no reporter: %s; "+
 				"set one up there, or move them to a wave with 'await: delivered'", wave.GetName(), names))
 		}
@@ -121,23 +123,7 @@ func (pl *Planner) askUsage(ctx context.Context, groups []string, items []*catal
 func (pl *Planner) askGroups(
 	ctx context.Context, groups []string, items []*catalogv1.RolloutItem,
 ) []*adminv1.RunningAnswer {
-	subjects := make([][]*adminv1.RunningSubject, len(groups))
-	for _, item := range items {
-		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
-		for i, group := range groups {
-			if pl.subscribes(group, destinationRef(item)) {
-				// ReleasedRevision is the revision at which the tag moved. The release has not started, so the
-				// largest value makes all workloads count as older than it.
-				subjects[i] = append(subjects[i], &adminv1.RunningSubject{
-					Repository:       item.GetRepository(),
-					Tag:              item.GetTag(),
-					Digest:           item.GetTarget().GetDigest(),
-					Replaced:         strings.Fields(replacedIn(group)),
-					ReleasedRevision: math.MaxUint64,
-				})
-			}
-		}
-	}
+	subjects := pl.runningSubjects(groups, items)
 
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -154,9 +140,36 @@ func (pl *Planner) askGroups(
 	return answers
 }
 
+// runningSubjects returns, for each group, the images to ask it about: those of the items that it subscribes to.
+func (pl *Planner) runningSubjects(groups []string, items []*catalogv1.RolloutItem) [][]*adminv1.RunningSubject {
+	// ReleasedRevision is the revision at which the tag moved. The release has not started, so all workloads
+	// must count as older than it.
+	const notReleasedYet = math.MaxUint64
+
+	subjects := make([][]*adminv1.RunningSubject, len(groups))
+	for _, item := range items {
+		// replacedIn lists the images that the item replaces in a group, separated by spaces.
+		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
+		for i, group := range groups {
+			if !pl.subscribes(group, destinationRef(item)) {
+				continue
+			}
+			subjects[i] = append(subjects[i], &adminv1.RunningSubject{
+				Repository:       item.GetRepository(),
+				Tag:              item.GetTag(),
+				Digest:           item.GetTarget().GetDigest(),
+				Replaced:         strings.Fields(replacedIn(group)),
+				ReleasedRevision: notReleasedYet,
+			})
+		}
+	}
+	return subjects
+}
+
 // warnings returns the warnings about a wave. isFirstWave is true for the first wave that waits for health. Only
 // that wave gets a warning about untested refs.
 func (u waveUsage) warnings(wave string, isFirstWave bool) (all []string) {
+	// add leaves out a warning that would name nothing. format takes the wave and the list of names.
 	add := func(format string, names []string) {
 		if len(names) > 0 {
 			all = append(all, fmt.Sprintf(format, wave, phrase.List(names, maxListedInWarning)))
@@ -177,19 +190,25 @@ func (u waveUsage) warnings(wave string, isFirstWave bool) (all []string) {
 }
 
 // groupsWithoutReporter returns the groups that are known to have no reporter. That is known only if at least
-// one site of the group has finished starting and is reporting.
-func (pl *Planner) groupsWithoutReporter(groups []string) []string {
-	heard := map[string]bool{}
-	hasClusters := map[string]bool{}
+// one site of the group has finished starting and is in contact.
+func (pl *Planner) groupsWithoutReporter(groups []string) (lacking []string) {
+	isInContact := map[string]bool{}
+	hasReporter := map[string]bool{}
 	for _, h := range pl.Node.Health().Sites {
-		group := h.GetGroup()
-		isReporting := !overview.IsSilent(h) && !h.GetStarting()
-		heard[group] = heard[group] || isReporting
-		hasClusters[group] = hasClusters[group] || h.GetHasClusters()
+		if !overview.IsSilent(h) && !h.GetStarting() {
+			isInContact[h.GetGroup()] = true
+		}
+		if h.GetHasClusters() { // a site knows a cluster only through its reporter
+			hasReporter[h.GetGroup()] = true
+		}
 	}
 
-	mayHaveReporter := func(group string) bool { return !heard[group] || hasClusters[group] }
-	return slices.DeleteFunc(slices.Clone(groups), mayHaveReporter)
+	for _, group := range groups {
+		if isInContact[group] && !hasReporter[group] {
+			lacking = append(lacking, group)
+		}
+	}
+	return lacking
 }
 
 // subscribesToAny reports whether a group subscribes to the ref of at least one item.

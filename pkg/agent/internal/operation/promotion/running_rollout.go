@@ -82,15 +82,16 @@ func wasStartedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1
 		return false
 	}
 
-	// The limits of a wave may be percentages, so they are computed again for the wave's size at the start.
-	// Down and Up say how they are rounded.
 	resolvedAtStart := proto.CloneOf(resolved)
 	resolvedAtStart.AllGroups = r.GetPlan().GetAllGroups()
 	for i, w := range resolvedAtStart.GetWaves() {
-		size := sizeAtStart(r, waves[i])
+
 		w.Groups = waves[i].GetGroups()
 		// An older leader does not set SoakNeedsContact, so ignore a difference in it.
 		w.SoakNeedsContact = waves[i].GetSoakNeedsContact()
+
+		// These limits may be percentages of the wave's size at the start, rounded down and up.
+		size := sizeAtStart(r, waves[i])
 		w.MaxConcurrent = parsed.Waves[i].MaxConcurrent.Down(size)
 		w.MaxFailures = parsed.Waves[i].MaxFailures.Up(size)
 	}
@@ -102,6 +103,7 @@ func wasStartedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1
 func sizeAtStart(r *catalogv1.Rollout, w *catalogv1.Wave) int {
 	size := len(w.GetGroups())
 	for _, step := range r.GetSteps() {
+		// The steps are the rollout's history. Joined is set only in a step that adds a group.
 		if slices.Contains(w.GetGroups(), step.GetJoined()) {
 			size--
 		}

@@ -33,26 +33,38 @@ func (pl *Planner) ReportSuperseded(
 	snap := pl.Node.Catalog()
 	resp.Warnings = append(resp.Warnings, stillPausedWarnings(snap.Rollouts(), start.GetRollout().GetItems())...)
 
-	switch {
-	case start.GetOthers() == "" && !start.GetSupersede():
+	canChooseOthers := snap.Level() >= feature.FlexibleRollouts
+	if err := checkOthersOption(start, canChooseOthers); err != nil {
+		return err
+	}
+	if !start.GetSupersede() {
 		return nil
-	case !start.GetSupersede():
-		return status.Error(codes.InvalidArgument, "what happens to the other refs can be chosen only with --supersede")
-	case !slices.Contains([]string{"", catalog.OthersFinish, catalog.OthersRollback}, start.GetOthers()):
-		return status.Errorf(codes.InvalidArgument, "--others %q: write %s or %s", start.GetOthers(), catalog.OthersFinish,
-			catalog.OthersRollback)
-	case start.GetOthers() != "" && snap.Level() < feature.FlexibleRollouts:
-		return UpgradeRequired("choose what happens to the other refs")
 	}
 
 	file := start.GetRollout().GetRelease()
-	canChooseOthers := snap.Level() >= feature.FlexibleRollouts
 	for _, r := range rollouts {
 		subject := warningSubject(file, r.GetRelease())
 		summary := summarizeSuperseded(r, start.GetRollout().GetItems())
 		resp.Superseded = append(resp.Superseded, summary)
 		effect := describeSuperseded(r, summary, start.GetOthers(), canChooseOthers)
 		resp.Warnings = append(resp.Warnings, subject+" "+effect)
+	}
+	return nil
+}
+
+// checkOthersOption checks the option --others. canChooseOthers is true if the feature level supports it.
+func checkOthersOption(start *catalogv1.StartRollout, canChooseOthers bool) error {
+	others := start.GetOthers()
+	switch {
+	case others == "":
+		return nil
+	case !start.GetSupersede():
+		return status.Error(codes.InvalidArgument, "what happens to the other refs can be chosen only with --supersede")
+	case others != catalog.OthersFinish && others != catalog.OthersRollback:
+		return status.Errorf(codes.InvalidArgument, "--others %q: write %s or %s", others, catalog.OthersFinish,
+			catalog.OthersRollback)
+	case !canChooseOthers:
+		return UpgradeRequired("choose what happens to the other refs")
 	}
 	return nil
 }
@@ -134,39 +146,24 @@ func summarizeSuperseded(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) *
 func describeSuperseded(
 	r *catalogv1.Rollout, summary *adminv1.SupersededRollout, others string, canChooseOthers bool,
 ) string {
-	phase := r.GetPhase()
-	if i := int(r.GetWave()); i < len(r.GetWaves()) {
-		phase += fmt.Sprintf(", wave %d of %d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
-	}
-	product := ""
-	if f := r.GetRelease(); f != nil {
-		product = " of " + f.GetName() + " " + f.GetVersion()
-	}
-	which := fmt.Sprintf("rollout %s (%s)%s, which %s started at %s", r.GetId(), phase, product, r.GetActor(),
-		overview.FormatTime(r.GetStarted()))
-
+	which := identifyRollout(r)
 	otherRefs := strings.Join(summary.GetLeft(), ", ")
-	if otherRefs != "" {
-		// The option --others decides what happens to the other refs.
-		switch others {
-		case catalog.OthersFinish:
-			if r.GetPhase() == catalog.RolloutPaused {
-				return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, otherRefs)
-			}
-			return fmt.Sprintf("takes refs from %s; it continues with %s", which, otherRefs)
-		case catalog.OthersRollback:
-			return fmt.Sprintf("ends %s; it rolls back %s", which, otherRefs)
-		}
-	}
+	hasOtherRefs := otherRefs != ""
 
-	// The rollout ends where it is.
 	switch {
+	case hasOtherRefs && others == catalog.OthersFinish:
+		if r.GetPhase() == catalog.RolloutPaused {
+			return fmt.Sprintf("takes refs from %s; resume it to continue with %s", which, otherRefs)
+		}
+		return fmt.Sprintf("takes refs from %s; it continues with %s", which, otherRefs)
+	case hasOtherRefs && others == catalog.OthersRollback:
+		return fmt.Sprintf("ends %s; it rolls back %s", which, otherRefs)
 	case summary.GetReleased() == 0:
 		return fmt.Sprintf("ends %s; it has released nothing yet", which)
 	case isRollingBack(r) && canChooseOthers:
-		// From the feature level that has --others, the catalog tells all remaining groups at once to roll back.
+		// The feature level that added --others also lets a superseded rollback finish in all groups.
 		return fmt.Sprintf("ends %s; its groups still go back, until the new waves reach them", which)
-	case otherRefs == "":
+	case !hasOtherRefs:
 		return fmt.Sprintf("ends %s; what it has released stays until the new waves reach it", which)
 	}
 
@@ -176,4 +173,18 @@ func describeSuperseded(
 		text += ": to complete them, use --others finish, and to undo them, --others rollback"
 	}
 	return text
+}
+
+// identifyRollout names a rollout in a warning, with its progress, its product and who started it.
+func identifyRollout(r *catalogv1.Rollout) string {
+	phase := r.GetPhase()
+	if i := int(r.GetWave()); i < len(r.GetWaves()) {
+		phase += fmt.Sprintf(", wave %d of %d %s", i+1, len(r.GetWaves()), r.GetWaves()[i].GetName())
+	}
+	product := ""
+	if f := r.GetRelease(); f != nil {
+		product = " of " + f.GetName() + " " + f.GetVersion()
+	}
+	return fmt.Sprintf("rollout %s (%s)%s, which %s started at %s", r.GetId(), phase, product, r.GetActor(),
+		overview.FormatTime(r.GetStarted()))
 }

@@ -3,7 +3,6 @@ package promotion
 import (
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -79,31 +78,44 @@ func destinationAdvice(req *adminv1.StartRolloutRequest, named []requestedRef) s
 // the user then certainly means it as the destination. Otherwise it returns at most a warning, because two
 // pushed tags may well be released together.
 func (pl *Planner) checkSecondRef(advice string, items []*catalogv1.RolloutItem) (warnings []string, _ error) {
-	// If both refs have the same image already, the mistake would do no harm.
-	if advice == "" || items[0].GetTarget().GetDigest() == items[1].GetTarget().GetDigest() {
+	if advice == "" {
 		return nil, nil
 	}
-
-	source := items[0]
-	destination := items[1]
-	text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", destinationRef(destination), advice)
-
-	promotedToDestination := func(item *catalogv1.RolloutItem) bool {
-		fromElsewhere := item.GetSourceTag() != item.GetTag() || item.GetSourceRepository() != item.GetRepository()
-		return sameImage(item, destination) && fromElsewhere && item.GetSourceRepository() == source.GetRepository()
+	first := items[0]
+	second := items[1]
+	if first.GetTarget().GetDigest() == second.GetTarget().GetDigest() {
+		return nil, nil // the mistake would do no harm
 	}
-	for _, r := range pl.Node.Catalog().Rollouts() {
-		if slices.ContainsFunc(r.GetItems(), promotedToDestination) {
-			return nil, status.Errorf(codes.InvalidArgument, "%s; to release both as they are, write %s@%s",
-				text, destinationRef(destination), destination.GetTarget().GetDigest())
-		}
+
+	if pl.wasPromotedFrom(second, first.GetRepository()) {
+		text := fmt.Sprintf("each ref is released with its own image, so this does not move %s; %s", destinationRef(second), advice)
+		return nil, status.Errorf(codes.InvalidArgument, "%s; to release both as they are, write %s@%s",
+			text, destinationRef(second), second.GetTarget().GetDigest())
 	}
 
 	// Two refs with the same tag, or a second ref with a version as its tag, look like an ordinary release.
-	if source.GetTag() == destination.GetTag() || versionPattern.MatchString(destination.GetTag()) {
+	if first.GetTag() == second.GetTag() || versionPattern.MatchString(second.GetTag()) {
 		return nil, nil
 	}
 	return []string{"each ref is released with its own image; " + advice}, nil
+}
+
+// wasPromotedFrom reports whether an earlier rollout gave an item's ref its image, and took that image from
+// another ref in the given repository.
+func (pl *Planner) wasPromotedFrom(item *catalogv1.RolloutItem, repository string) bool {
+	for _, r := range pl.Node.Catalog().Rollouts() {
+		for _, earlier := range r.GetItems() {
+			if sameImage(earlier, item) && !isPromotedInPlace(earlier) && earlier.GetSourceRepository() == repository {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// isPromotedInPlace reports whether the source of an item is also its destination, as without --as and --to.
+func isPromotedInPlace(item *catalogv1.RolloutItem) bool {
+	return item.GetSourceRepository() == item.GetRepository() && item.GetSourceTag() == item.GetTag()
 }
 
 // WarnUnprotected returns a warning if pushes have already brought the images of a promotion to groups below
@@ -115,8 +127,7 @@ func (pl *Planner) WarnUnprotected(p *catalogv1.Plan, items []*catalogv1.Rollout
 		ref := destinationRef(item)
 		rec, _ := snap.Get(ref)
 
-		isOwnPush := item.GetSourceTag() == ref.Tag && item.GetSourceRepository() == ref.Repository
-		promotesPushedImage := isOwnPush && catalog.TagDigest(rec) == item.GetTarget().GetDigest()
+		promotesPushedImage := isPromotedInPlace(item) && catalog.TagDigest(rec) == item.GetTarget().GetDigest()
 		if !promotesPushedImage || !pl.pushReachesPlan(p, ref, rec) {
 			continue
 		}

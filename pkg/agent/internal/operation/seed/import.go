@@ -40,17 +40,7 @@ func (s *Service) ImportSeed(stream importStream) error {
 		return err
 	}
 	if isForOtherMember := client != nil; isForOtherMember {
-		remote, err := client.ImportSeed(ctx)
-		if err != nil {
-			return err
-		}
-		// Copy the client's requests in the background. Their error can be ignored, because a failed call also
-		// fails the copy of the responses below. The goroutine ends with the call.
-		go func() {
-			_ = copyStream(stream.Recv, remote.Send)
-			_ = remote.CloseSend()
-		}()
-		return copyStream(remote.Recv, stream.Send)
+		return forwardImport(ctx, client, stream)
 	}
 
 	needs, err := s.needsHere()
@@ -83,6 +73,21 @@ func (s *Service) ImportSeed(stream importStream) error {
 	return nil
 }
 
+// forwardImport passes an import on to another member, and copies its messages in both directions.
+func forwardImport(ctx context.Context, client seedv1.SeedServiceClient, stream importStream) error {
+	remote, err := client.ImportSeed(ctx)
+	if err != nil {
+		return err
+	}
+	// Copy the client's requests in the background. Their error can be ignored, because a failed call also
+	// fails the copy of the responses below. The goroutine ends with the call.
+	go func() {
+		_ = copyStream(stream.Recv, remote.Send)
+		_ = remote.CloseSend()
+	}()
+	return copyStream(remote.Recv, stream.Send)
+}
+
 // importSession is the import of one disk.
 type importSession struct {
 	*Service
@@ -100,15 +105,7 @@ type importSession struct {
 // the deliveries and transfers that wait for these blobs.
 func (im *importSession) putImage(ctx context.Context, n need, image catalog.Target) error {
 	ref := catalog.RefOf(n.record)
-	blobs := map[string]*catalogv1.Descriptor{}
-	for _, top := range topManifests(image) {
-		// The error is ignored here. ListSeed reports it when the client lists the content that is still missing.
-		p, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
-		// Foreign layers are layers that a registry need not store.
-		for _, b := range slices.Concat(p.blobs, p.foreign) {
-			blobs[b.GetDigest()] = b
-		}
-	}
+	blobs := im.blobsOf(ctx, n, image)
 
 	repo, err := im.destinationRepository(ctx, n.record, image.Descriptor.GetDigest())
 	if err != nil {
@@ -120,7 +117,44 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 	}
 	defer releaseSpace()
 
-	present := map[string]int64{}
+	// The blobs that have arrived are put to use even after an error.
+	present, putErr := im.putBlobs(ctx, ref, repo, blobs)
+	if len(present) == 0 {
+		return putErr
+	}
+	storeErr := im.Content.Local.Store.AddSizedBlobs(repo, present)
+	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
+
+	// Interrupt the ref's delivery, so that it starts again and finds the blobs.
+	im.Refs.Interrupt(ref)
+	for digest := range present {
+		// Other members and child groups may wait for the transfer of this blob, too. ErrChanged tells them to
+		// start again.
+		im.Content.Fetcher.Cancel(digest, causes.ErrChanged)
+	}
+	return errors.Join(putErr, storeErr)
+}
+
+// blobsOf returns the blobs of an image and of its referrers, by digest.
+func (im *importSession) blobsOf(ctx context.Context, n need, image catalog.Target) map[string]*catalogv1.Descriptor {
+	blobs := map[string]*catalogv1.Descriptor{}
+	for _, top := range topManifests(image) {
+		// The error is ignored here. ListSeed reports it when the client lists the content that is still missing.
+		p, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
+		// Foreign layers are layers that a registry need not store.
+		for _, b := range slices.Concat(p.blobs, p.foreign) {
+			blobs[b.GetDigest()] = b
+		}
+	}
+	return blobs
+}
+
+// putBlobs imports blobs concurrently. It returns the sizes of those that are now in the repository, by digest,
+// even after an error.
+func (im *importSession) putBlobs(
+	ctx context.Context, ref catalog.Ref, repo string, blobs map[string]*catalogv1.Descriptor,
+) (present map[string]int64, err error) {
+	present = map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelBlobs)
 	for _, b := range blobs {
@@ -135,21 +169,13 @@ func (im *importSession) putImage(ctx context.Context, n need, image catalog.Tar
 		})
 	}
 	err = g.Wait()
-	if len(present) == 0 {
-		return err
-	}
+	return present, err
+}
 
-	// Record the new blobs in the store. Then interrupt the ref's delivery, so that it starts again and finds
-	// them.
-	err = errors.Join(err, im.Content.Local.Store.AddSizedBlobs(repo, present))
-	im.holdBlobs(ctx, ref, image.Descriptor.GetDigest(), blobs)
-	im.Refs.Interrupt(ref)
-	for digest := range present {
-		// Other members and child groups may wait for the transfer of this blob, too. ErrChanged tells them to
-		// start again.
-		im.Content.Fetcher.Cancel(digest, causes.ErrChanged)
-	}
-	return err
+// isMissingBlob reports whether the store knows of no repository at this site that has a blob.
+func (im *importSession) isMissingBlob(b *catalogv1.Descriptor) bool {
+	repos, _ := im.Content.Local.Store.BlobRepositories(b.GetDigest())
+	return len(repos) == 0
 }
 
 // claimSpace reserves space in the embedded registry for the blobs that the registry lacks and the disk has.
@@ -164,7 +190,7 @@ func (im *importSession) claimSpace(
 	store := im.Content.Local.Store
 	toImport := map[string]int64{}
 	for _, b := range blobs {
-		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
+		if !im.isMissingBlob(b) {
 			continue
 		}
 		if err := im.disk.openBlob(ctx, ref, b).probe(); err == nil {
@@ -176,50 +202,54 @@ func (im *importSession) claimSpace(
 
 // putEarlierImage imports the blobs of an earlier image of a tag, if blobs of the current image are still
 // missing. That helps when the tag has moved while the disk was on its way: the link then carries only deltas
-// against the earlier blobs. putEarlierImage goes through the record's history, and imports only the first image
-// that is on the disk and was not purged.
+// against the earlier blobs.
 func (im *importSession) putEarlierImage(ctx context.Context, n need) error {
-	ref := catalog.RefOf(n.record)
-	store := im.Content.Local.Store
 	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lackingPlatforms)
-	isMissing := func(b *catalogv1.Descriptor) bool {
-		repos, _ := store.BlobRepositories(b.GetDigest())
-		return len(repos) == 0
-	}
-	if !slices.ContainsFunc(current.blobs, isMissing) {
+	if !slices.ContainsFunc(current.blobs, im.isMissingBlob) {
 		return nil
 	}
+	top, err := im.findEarlierImage(ctx, n.record)
+	if err != nil || top == nil {
+		return err
+	}
 
-	for _, digest := range n.record.GetHistory() {
+	ref := catalog.RefOf(n.record)
+	earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
+	releaseSpace, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
+	if err != nil {
+		return im.reportRefusal(ctx, ref, nil /* blob */, err)
+	}
+	defer releaseSpace()
+
+	present := map[string]int64{}
+	for _, b := range earlier.blobs {
+		isPresent, err := im.putBlob(ctx, ref, ref.Repository, b)
+		if err != nil {
+			return err
+		}
+		if isPresent {
+			present[b.GetDigest()] = b.GetSize()
+		}
+	}
+	return im.Content.Local.Store.AddSizedBlobs(ref.Repository, present)
+}
+
+// findEarlierImage returns the first image in a record's history that is on the disk and was not purged. It
+// returns nil if there is none.
+func (im *importSession) findEarlierImage(ctx context.Context, record *catalogv1.Record) (*catalogv1.Descriptor, error) {
+	ref := catalog.RefOf(record)
+	for _, digest := range record.GetHistory() {
 		top := &catalogv1.Descriptor{Digest: digest} // the disk stores manifests like blobs
 		err := im.disk.openBlob(ctx, ref, top).probe()
 		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
 			continue
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
-
-		earlier, _ := im.partsOf(ctx, n.record, top, n.lackingPlatforms)
-		releaseSpace, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
-		if err != nil {
-			return im.reportRefusal(ctx, ref, nil /* blob */, err)
-		}
-		defer releaseSpace()
-
-		present := map[string]int64{}
-		for _, b := range earlier.blobs {
-			isPresent, err := im.putBlob(ctx, ref, ref.Repository, b)
-			if err != nil {
-				return err
-			}
-			if isPresent {
-				present[b.GetDigest()] = b.GetSize()
-			}
-		}
-		return store.AddSizedBlobs(ref.Repository, present)
+		return top, nil
 	}
-	return nil
+	return nil, nil
 }
 
 // holdBlobs protects an image's blobs in the registry from garbage collection, since the image may wait days
@@ -242,18 +272,14 @@ func (im *importSession) holdBlobs(
 }
 
 // destinationRepository returns the repository into which a delivery would put the content of an image. That
-// is usually the record's repository. It is registry.HeldRepository if all of these are true:
-//   - holds.staged is set to "private".
-//   - The tag is frozen, or should point to another image.
-//   - The registry supports that repository.
+// is usually the record's repository. With holds.staged set to "private", an image that must wait for its tag
+// goes to registry.HeldRepository instead, if the registry supports that repository.
 func (im *importSession) destinationRepository(
 	ctx context.Context, record *catalogv1.Record, digest string,
 ) (string, error) {
-	frozen, _ := im.Desired.Frozen(record)
-	if !im.Desired.StagesPrivately() {
-		return record.GetRepository(), nil
-	}
-	if frozen != nil || digest != catalog.ShownBy(record, im.Config.Group) {
+	freeze, _ := im.Desired.Frozen(record)
+	waitsForTag := freeze != nil || digest != catalog.ShownBy(record, im.Config.Group)
+	if im.Desired.StagesPrivately() && waitsForTag {
 		return im.Registry.LocationAhead(ctx, record.GetRepository(), digest)
 	}
 	return record.GetRepository(), nil
@@ -265,29 +291,17 @@ func (im *importSession) destinationRepository(
 func (im *importSession) putBlob(
 	ctx context.Context, ref catalog.Ref, repo string, b *catalogv1.Descriptor,
 ) (isPresent bool, _ error) {
-	im.mu.Lock()
-	unusable := im.unusable[b.GetDigest()]
-	im.mu.Unlock()
-	if unusable {
+	if im.isUnusable(b) {
 		return false, nil
 	}
 
 	wasRead, err := im.upload(ctx, repo, im.disk.openBlob(ctx, ref, b))
-	damaged := errors.Is(err, registry.ErrDigest)
-
-	im.mu.Lock()
-	if damaged || errors.Is(err, errAbsent) {
-		im.unusable[b.GetDigest()] = true
-	} else if wasRead {
-		im.importedBlobs++
-		im.importedBytes += b.GetSize()
-	}
-	im.mu.Unlock()
-
 	switch {
 	case errors.Is(err, errAbsent):
+		im.markUnusable(b)
 		return false, nil
-	case damaged:
+	case errors.Is(err, registry.ErrDigest):
+		im.markUnusable(b)
 		return false, im.disk.report(ctx, &seedv1.ImportSeedResponse{
 			Kind: seedv1.ImportSeedResponse_KIND_DAMAGED,
 			Ref:  ref.String(),
@@ -296,6 +310,7 @@ func (im *importSession) putBlob(
 	case err != nil:
 		return false, im.reportRefusal(ctx, ref, b, err)
 	case wasRead:
+		im.countImported(b)
 		return true, im.disk.report(ctx, &seedv1.ImportSeedResponse{
 			Kind: seedv1.ImportSeedResponse_KIND_IMPORTED,
 			Ref:  ref.String(),
@@ -303,6 +318,25 @@ func (im *importSession) putBlob(
 		})
 	}
 	return true, nil // the repository already had the blob, or has mounted it
+}
+
+func (im *importSession) isUnusable(b *catalogv1.Descriptor) bool {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.unusable[b.GetDigest()]
+}
+
+func (im *importSession) markUnusable(b *catalogv1.Descriptor) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.unusable[b.GetDigest()] = true
+}
+
+func (im *importSession) countImported(b *catalogv1.Descriptor) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.importedBlobs++
+	im.importedBytes += b.GetSize()
 }
 
 // upload puts a blob of the disk into a repository. wasRead is false if the blob's content was not needed,

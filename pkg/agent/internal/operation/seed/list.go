@@ -47,6 +47,11 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 		return copyStream(remote.Recv, out.Send)
 	}
 
+	return s.sendList(ctx, group, out.Send)
+}
+
+// sendList sends the images that a group below lacks, or that this site lacks if group is empty.
+func (s *Service) sendList(ctx context.Context, group string, send func(*seedv1.ListSeedResponse) error) (err error) {
 	var needs []need
 	if group == "" {
 		needs, err = s.needsHere()
@@ -69,7 +74,7 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 		l.excludeDelivered(ctx, n)
 	}
 	for _, n := range needs {
-		if err := l.list(ctx, n, out.Send); err != nil {
+		if err := l.list(ctx, n, send); err != nil {
 			return err
 		}
 	}
@@ -81,6 +86,7 @@ func (s *Service) ListSeed(req *seedv1.ListSeedRequest, out grpc.ServerStreaming
 func fetchedImages(snap *catalog.Snapshot, record *catalogv1.Record) []catalog.Target {
 	return slices.DeleteFunc(catalog.Content(record), func(t catalog.Target) bool {
 		digest := t.Descriptor.GetDigest()
+		// Either the whole record has expired, or only the image that groups get by default.
 		isExpired := catalog.Optional(record) || digest == catalog.ExpiredBase(record)
 		return isExpired || snap.Purged(record.GetRepository(), digest)
 	})
@@ -97,55 +103,60 @@ type imageParts struct{ manifests, blobs, foreign []*catalogv1.Descriptor }
 
 // partsOf returns the parts of top, which is an image or a referrer of record. Each entry of platforms is one
 // site's selection, such as "linux/amd64 linux/arm64". The result has the parts that any of the selections needs,
-// so it is empty if platforms is empty.
-//
-// partsOf reads the manifests from this site, or else from other sites. After an error, it returns the parts that
-// it has found so far.
+// so it is empty if platforms is empty. After an error, it returns the parts that it has found so far.
 func (s *Service) partsOf(
 	ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, platforms []string,
 ) (imageParts, error) {
 	get := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest)
-		if err != nil {
-			req := transfer.Request{
-				Repository: record.GetRepository(),
-				Tag:        record.GetTag(),
-				Revision:   record.GetRevision(),
-				Root:       top.GetDigest(),
-			}
-			m, err = s.Content.ManifestFromPeers(ctx, req.Purpose(), digest)
-		}
-		return registry.Manifest(m), err
+		return s.readManifest(ctx, record, top, digest)
 	}
 
 	var all imageParts
 	seen := map[string]bool{}
-	add := func(to *[]*catalogv1.Descriptor, list ...*catalogv1.Descriptor) {
-		for _, d := range list {
-			if !seen[d.GetDigest()] {
-				seen[d.GetDigest()] = true
-				*to = append(*to, d)
-			}
-		}
+	collect := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+		manifest := &catalogv1.Descriptor{MediaType: m.MediaType, Digest: m.Digest, Size: int64(len(m.Content))}
+		all.manifests = appendUnseen(all.manifests, seen, manifest)
+		all.blobs = appendUnseen(all.blobs, seen, p.Blobs...)
+		all.foreign = appendUnseen(all.foreign, seen, p.Foreign...)
+		return nil
 	}
 
 	for _, names := range platforms {
 		selector, _ := registry.ParsePlatforms(strings.Fields(names)) // an invalid selection selects all platforms
-		err := selector.Walk(ctx, get, top, func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
-			add(&all.manifests, &catalogv1.Descriptor{
-				MediaType: m.MediaType,
-				Digest:    m.Digest,
-				Size:      int64(len(m.Content)),
-			})
-			add(&all.blobs, p.Blobs...)
-			add(&all.foreign, p.Foreign...)
-			return nil
-		})
-		if err != nil {
+		if err := selector.Walk(ctx, get, top, collect); err != nil {
 			return all, err
 		}
 	}
 	return all, nil
+}
+
+// readManifest reads a manifest of top from this site, or else from other sites.
+func (s *Service) readManifest(
+	ctx context.Context, record *catalogv1.Record, top *catalogv1.Descriptor, digest string,
+) (registry.Manifest, error) {
+	if m, err := s.Content.Local.ReadManifest(ctx, record.GetRepository(), digest); err == nil {
+		return registry.Manifest(m), nil
+	}
+
+	req := transfer.Request{
+		Repository: record.GetRepository(),
+		Tag:        record.GetTag(),
+		Revision:   record.GetRevision(),
+		Root:       top.GetDigest(),
+	}
+	m, err := s.Content.ManifestFromPeers(ctx, req.Purpose(), digest)
+	return registry.Manifest(m), err
+}
+
+// appendUnseen appends the descriptors whose digests are not in seen to list, and adds these digests to seen.
+func appendUnseen(list []*catalogv1.Descriptor, seen map[string]bool, more ...*catalogv1.Descriptor) []*catalogv1.Descriptor {
+	for _, d := range more {
+		if !seen[d.GetDigest()] {
+			seen[d.GetDigest()] = true
+			list = append(list, d)
+		}
+	}
+	return list
 }
 
 // lister holds the state of one call of ListSeed.

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // healthBatch is the number of refs whose states at all sites are read at a time.
@@ -123,40 +124,47 @@ func (s *Service) needsBelow(group string) (needs []need, _ error) {
 	}
 
 	for batch := range batches(snap, subscribed) {
-		names := make([]catalog.Ref, len(batch))
+		batchRefs := make([]catalog.Ref, len(batch))
 		for i, record := range batch {
-			names[i] = catalog.RefOf(record)
+			batchRefs[i] = catalog.RefOf(record)
 		}
-		view := s.Node.Health(names...)
+		view := s.Node.Health(batchRefs...)
 
-		for i, record := range batch {
-			n := need{record: record}
-			for _, health := range view.Sites {
-				// The registry type "none" means a witness.
-				if health.GetRegistryType() == "none" || !grouppath.Within(health.GetGroup(), group) {
-					continue
-				}
-				switch states.Of(s.SiteRef(view, health, names[i], record)) {
-				case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted:
-					// The site needs nothing. Unsubscribed also covers grants, subscribe.keep and tag filters.
-				case states.Delivered, states.Held:
-					// The site has the content. Count that only for sites of the group itself: content that
-					// only a group further below has would still have to cross the link.
-					if health.GetGroup() == group {
-						n.presentPlatforms = addPlatforms(n.presentPlatforms, health.GetPlatforms())
-					}
-				default:
-					n.lackingPlatforms = addPlatforms(n.lackingPlatforms, health.GetPlatforms())
-				}
-			}
-
-			n.lackingPlatforms = slices.DeleteFunc(n.lackingPlatforms, n.isPresent)
+		for _, record := range batch {
+			n := s.needOfGroup(view, group, record)
 			if len(n.lackingPlatforms) > 0 || len(n.presentPlatforms) > 0 {
 				needs = append(needs, n)
 			}
 		}
 	}
 	return newestFirst(needs), nil
+}
+
+// needOfGroup finds the platforms for which the sites in and below a group lack or have a record's content. view
+// has the reports of the sites about that record.
+func (s *Service) needOfGroup(view tree.HealthView, group string, record *catalogv1.Record) need {
+	n := need{record: record}
+	for _, health := range view.Sites {
+		isWitness := health.GetRegistryType() == "none"
+		if isWitness || !grouppath.Within(health.GetGroup(), group) {
+			continue
+		}
+		switch states.Of(s.SiteRef(view, health, catalog.RefOf(record), record)) {
+		case states.Unsubscribed, states.Expired, states.Accepted, states.Drifted:
+			// The site needs nothing. Unsubscribed also covers grants, subscribe.keep and tag filters.
+		case states.Delivered, states.Held:
+			// The site has the content. Count that only for sites of the group itself: content that only a
+			// group further below has would still have to cross the link.
+			if health.GetGroup() == group {
+				n.presentPlatforms = addPlatforms(n.presentPlatforms, health.GetPlatforms())
+			}
+		default:
+			n.lackingPlatforms = addPlatforms(n.lackingPlatforms, health.GetPlatforms())
+		}
+	}
+
+	n.lackingPlatforms = slices.DeleteFunc(n.lackingPlatforms, n.isPresent)
+	return n
 }
 
 // batches yields the records of the wanted repositories in batches of at most healthBatch, so that they are
