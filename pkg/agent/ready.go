@@ -136,16 +136,21 @@ func (a *Agent) readinessChecks() map[string]string {
 		checks["registry"] = a.explainer.Summarize(registryState.Err)
 	}
 
-	whyNotSwept := "the first sweep of the registry is not complete"
-	if registryState.SweepErr != nil {
-		whyNotSwept += ": " + a.explainer.Summarize(registryState.SweepErr)
-	}
-	if registryState.Swept() || suspended {
-		checks["sweep"] = "ok"
-	} else {
-		checks["sweep"] = whyNotSwept
+	checks["sweep"] = "ok"
+	if !registryState.Swept() && !suspended {
+		checks["sweep"] = a.whyNotSwept(registryState.SweepErr)
 	}
 	return checks
+}
+
+// whyNotSwept explains that the registry has not been swept yet, which means compared with the catalog as a
+// whole. sweepErr may be nil.
+func (a *Agent) whyNotSwept(sweepErr error) string {
+	reason := "the first sweep of the registry is not complete"
+	if sweepErr != nil {
+		reason += ": " + a.explainer.Summarize(sweepErr)
+	}
+	return reason
 }
 
 // raftReadiness returns "ok", or why this member can't take part in its group. whyNoLeader may be empty.
@@ -174,6 +179,7 @@ func (a *Agent) catalogReadiness(suspended bool) string {
 	// A catalog has no epoch until it was founded or received.
 	hasCatalog := a.Node.Catalog().Position().GetEpoch() != ""
 	awaitsCatalog := !hasCatalog && !suspended
+	// The replay of the raft log counts as done only once the site has also reported its health.
 	awaitsReplay := !awaitsCatalog && !a.hasReported()
 
 	switch {
@@ -202,9 +208,14 @@ func certificateProblem(e *env.Env, id *identity.Source) string {
 // hasReported reports whether this site has sent a health report since it replayed its catalog. Until then,
 // commands have no information about the site. Once the answer is true, it is cached in a.firstReportDone.
 func (a *Agent) hasReported() bool {
-	if !a.firstReportDone.Load() && a.health.Started() {
-		h := a.Node.SiteHealth(a.Config.Site)
-		a.firstReportDone.Store(states.OfSite(h) != states.SiteUnknown && !h.GetStarting())
+	if a.firstReportDone.Load() {
+		return true
+	}
+
+	if a.health.Started() {
+		report := a.Node.SiteHealth(a.Config.Site)
+		isKnown := states.OfSite(report) != states.SiteUnknown
+		a.firstReportDone.Store(isKnown && !report.GetStarting())
 	}
 	return a.firstReportDone.Load()
 }

@@ -233,8 +233,6 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 	missed := &missedImages{agent: a, completeAt: a.env.Now()}
 	damaged := &damagedLayers{agent: a}
 
-	// The loop sleeps until a health check arrives, a delivery is refused, or a test upload is due. Once health
-	// checks arrive, one iteration lasts until they stop.
 	for {
 		select {
 		case <-ctx.Done():
@@ -244,34 +242,39 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		case <-uploads.due():
 		}
 
-		if !a.balancer.isBeingChecked() {
-			uploads.run(ctx)
-			continue
-		}
-
-		// The first answer must already take into account whether the registry accepts pushes.
-		a.probeReadOnlyMode(ctx)
-		// Run the test upload several times, because the registry counts as read-only only after several
-		// failures in a row. After a success, the further calls do nothing.
-		for range requiredUploadFailures {
+		if a.balancer.isBeingChecked() {
+			a.compareWhileChecked(ctx, uploads, missed, damaged)
+		} else {
 			uploads.run(ctx)
 		}
-
-		var probing sync.WaitGroup
-		probing.Go(func() { a.repeatWhileChecked(ctx, func() { a.probeReadOnlyMode(ctx) }) })
-		probing.Go(func() { a.repeatWhileChecked(ctx, func() { uploads.run(ctx) }) })
-		a.repeatWhileChecked(ctx, func() { a.compareOnce(ctx, missed, damaged) })
-		probing.Wait()
-
-		// The probes have ended, so forget the read-only mode. Nothing would update it any more.
-		a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
 	}
 }
 
+// compareWhileChecked probes the registry and compares this site with the other members, until the health
+// checks stop or ctx ends.
+func (a *Agent) compareWhileChecked(ctx context.Context, uploads *uploadProbe, missed *missedImages, damaged *damagedLayers) {
+	// The first answer must already take into account whether the registry accepts pushes.
+	a.probeReadOnlyMode(ctx)
+	// Run the test upload several times, because the registry counts as read-only only after several failures
+	// in a row. After a success, the further calls do nothing.
+	for range requiredUploadFailures {
+		uploads.run(ctx)
+	}
+
+	var probing sync.WaitGroup
+	probing.Go(func() { a.repeatWhileChecked(ctx, a.probeReadOnlyMode) })
+	probing.Go(func() { a.repeatWhileChecked(ctx, uploads.run) })
+	a.repeatWhileChecked(ctx, func(ctx context.Context) { a.compareOnce(ctx, missed, damaged) })
+	probing.Wait()
+
+	// The probes have ended, so forget the read-only mode. Nothing would update it any more.
+	a.noteProbe(func(s *local.RegistryState) { s.HasReadOnlyMode = false })
+}
+
 // repeatWhileChecked calls step repeatedly until the health checks stop or ctx ends.
-func (a *Agent) repeatWhileChecked(ctx context.Context, step func()) {
+func (a *Agent) repeatWhileChecked(ctx context.Context, step func(context.Context)) {
 	for ctx.Err() == nil && a.balancer.isBeingChecked() {
-		step()
+		step(ctx)
 		wait.Sleep(ctx, balancerPoll)
 	}
 }
@@ -288,32 +291,21 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	if ownIndex < 0 || !canServe(members[ownIndex]) {
 		return
 	}
+	self := members[ownIndex]
 
 	last := a.balancer.current()
-	readOnly := members[ownIndex].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
-	if !last.isValid() || readOnly {
-		// There is no valid comparison, or the registry is read-only. Commands may have skipped this site
-		// until now, so it must catch up with all that is published so far.
-		missed.reset()
-	}
-
-	// A site that has caught up stays so until its comparison becomes invalid, or its registry read-only. So
-	// only a site that was behind is checked for missed images.
 	next := comparison{startedAt: startedAt, absences: last.absences}
-	if readOnly {
-		next.whyBehind = a.whyNoPushes()
-	} else if last.whyBehind != nil {
-		next.whyBehind = missed.whyBehind(ctx)
-	}
-	if next.whyBehind == nil {
+	next.whyBehind = a.checkCatchUp(ctx, self, last, missed)
+	hasCaughtUp := next.whyBehind == nil
+	if hasCaughtUp {
 		missed.completeAt = a.env.Now()
 	}
 
 	// A damaged site that gets clients withdraws only after the leader lists it as catching up. Otherwise two
 	// damaged masters could leave their clients to each other.
-	mayWithdraw := !last.isOffered || members[ownIndex].GetCatchingUp()
-	hasCaughtUp := next.whyBehind == nil
+	mayWithdraw := !last.isOffered || self.GetCatchingUp()
 	next.damage = damaged.evaluate(ctx, members, hasCaughtUp, mayWithdraw)
+
 	if hasCaughtUp {
 		next.isOffered = !next.damage.mustWithdraw
 	} else {
@@ -327,6 +319,30 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages, damaged *
 	case last.isOffered && !next.isOffered:
 		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.reason().GetText())
 	}
+}
+
+// checkCatchUp returns why this site is behind, or nil if it has caught up and accepts pushes. self is this
+// site as the leader lists it, and last is the previous comparison.
+//
+// Commands may skip a site that is read-only, or that has no valid comparison. Such a site must catch up with
+// all that is published so far, so checkCatchUp then resets missed.
+func (a *Agent) checkCatchUp(
+	ctx context.Context, self *adminv1.TreeMember, last comparison, missed *missedImages,
+) (whyBehind *sentence.Sentence) {
+	isReadOnly := self.GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
+	switch {
+	case isReadOnly:
+		missed.reset()
+		return a.whyNoPushes()
+	case !last.isValid():
+		missed.reset()
+		return missed.whyBehind(ctx)
+	case last.whyBehind != nil:
+		return missed.whyBehind(ctx)
+	}
+
+	// The site had caught up, and has not been away since.
+	return nil
 }
 
 // hasBetterMember reports whether this site, which has not caught up, should leave its clients to another

@@ -22,8 +22,7 @@ type damagedLayers struct {
 
 	// lastDamagedRef is the ref in which damage was last found. The next check looks at it first.
 	lastDamagedRef catalog.Ref
-	// absent is true for each other master that is down or read-only. It stays true after the master's return,
-	// until that master has caught up. No master counts as absent while this site has not caught up itself.
+	// absent is the set of the other masters that are down or read-only, or are still catching up after that.
 	absent map[string]bool
 }
 
@@ -49,20 +48,20 @@ func (d *damagedLayers) evaluate(
 ) damageVerdict {
 	a := d.agent
 
-	// Only a master with a separate storage can have an intact copy of the layer.
-	masters := a.desired.OtherRegistries()
-	others := slices.DeleteFunc(slices.Clone(members), func(m *adminv1.TreeMember) bool {
-		return !slices.Contains(masters, m.GetSite()) || a.desired.ProbablySharesWith(m.GetSite())
-	})
-	d.noteAbsences(others, hasCaughtUp)
+	others := d.mastersWithSeparateStorage(members)
+	if hasCaughtUp {
+		d.noteAbsences(others)
+	} else {
+		// This site is no better than an absent master, so no master counts as absent.
+		d.absent = nil
+	}
 
 	if !d.isDamaged(ctx) {
 		return damageVerdict{}
 	}
 
-	// The site reports itself as catching up only if some other master is present. An absent master must still
-	// be able to leave its clients to this site, because missed images and refused pushes are worse than a
-	// damaged layer.
+	// Missed images and refused pushes are worse than a damaged layer. So if all other masters are absent, this
+	// site does not report itself as catching up, and they can leave their clients to it.
 	isPresent := func(m *adminv1.TreeMember) bool { return !d.absent[m.GetSite()] }
 	return damageVerdict{
 		// The health check needs no login, so its answer must not contain the name of a repository.
@@ -73,15 +72,27 @@ func (d *damagedLayers) evaluate(
 	}
 }
 
-// noteAbsences updates d.absent. If this site has not caught up itself, it treats no master as absent, because
-// it is no better than they are.
-func (d *damagedLayers) noteAbsences(others []*adminv1.TreeMember, hasCaughtUp bool) {
+// mastersWithSeparateStorage returns the other masters that don't share this site's storage. Only they can have
+// an intact copy of a damaged layer.
+func (d *damagedLayers) mastersWithSeparateStorage(members []*adminv1.TreeMember) []*adminv1.TreeMember {
+	masters := d.agent.desired.OtherRegistries()
+	var separate []*adminv1.TreeMember
+	for _, m := range members {
+		if slices.Contains(masters, m.GetSite()) && !d.agent.desired.ProbablySharesWith(m.GetSite()) {
+			separate = append(separate, m)
+		}
+	}
+	return separate
+}
+
+// noteAbsences updates d.absent from the current state of the other masters.
+func (d *damagedLayers) noteAbsences(others []*adminv1.TreeMember) {
 	absent := map[string]bool{}
 	for _, m := range others {
 		isAway := !canServe(m) || m.GetReadOnly()
 		isReturning := d.absent[m.GetSite()] && m.GetCatchingUp()
 		if isAway || isReturning {
-			absent[m.GetSite()] = hasCaughtUp
+			absent[m.GetSite()] = true
 		}
 	}
 	d.absent = absent
@@ -98,15 +109,7 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 		return false
 	}
 
-	isAffected := func(ref catalog.Ref) bool {
-		record, _ := a.desired.Record(ref)
-		// A tombstone is the record of a deleted tag.
-		if record == nil || catalog.Tombstone(record) || catalog.Expired(record) {
-			return false
-		}
-		return slices.ContainsFunc(suspects, func(layer string) bool { return a.content.IsUnder(ctx, record, layer) })
-	}
-	if isAffected(d.lastDamagedRef) {
+	if d.containsAny(ctx, d.lastDamagedRef, suspects) {
 		return true
 	}
 
@@ -116,10 +119,21 @@ func (d *damagedLayers) isDamaged(ctx context.Context) bool {
 		// The backlog may be long, so only the refs that have failed (GetTrouble is the cause) or have an open
 		// repair are examined.
 		hasFailed := p.GetTrouble() != nil || a.refs.RepairNumber(ref) > 0
-		if hasFailed && isAffected(ref) {
+		if hasFailed && d.containsAny(ctx, ref, suspects) {
 			d.lastDamagedRef = ref
 			return true
 		}
 	}
 	return false
+}
+
+// containsAny reports whether the image of a ref contains one of the layers. It returns false if the ref is
+// unknown, deleted (a tombstone) or expired.
+func (d *damagedLayers) containsAny(ctx context.Context, ref catalog.Ref, layers []string) bool {
+	a := d.agent
+	record, _ := a.desired.Record(ref)
+	if record == nil || catalog.Tombstone(record) || catalog.Expired(record) {
+		return false
+	}
+	return slices.ContainsFunc(layers, func(layer string) bool { return a.content.IsUnder(ctx, record, layer) })
 }

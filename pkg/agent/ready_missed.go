@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -17,8 +19,8 @@ import (
 // one more delivery attempt.
 const missedTimeout = queue.BackoffMax + time.Minute
 
-// missedImages determines whether a master has caught up after an absence. A load balancer in front of the
-// masters asks for this through /readyz?for=balancer (see ready_balancer.go).
+// missedImages determines whether a master (a registry of headquarters) has caught up after an absence. A load
+// balancer in front of the masters asks for this through /readyz?for=balancer (see ready_balancer.go).
 //
 // The missed images are those that were published before the site's return. For example, if the site returns
 // at revision 120, it must deliver the records up to that revision. A ref that it has not delivered yet is
@@ -53,24 +55,18 @@ func (m *missedImages) reset() { *m = missedImages{agent: m.agent, completeAt: m
 func (m *missedImages) whyBehind(ctx context.Context) *sentence.Sentence {
 	a := m.agent
 	if !m.hasRevision {
-		if !a.Node.CaughtUp() {
+		revision, ok := m.newestRevision(ctx)
+		if !ok {
 			return reasonNotCompared
 		}
-		// Sync waits until this member's catalog is as new as the leader's.
-		if err := a.Node.Sync(ctx); err != nil {
-			return reasonNotCompared
-		}
-		m.returnRevision = a.Node.Catalog().Position().GetRevision()
+		m.returnRevision = revision
 		m.hasRevision = true
 	}
-
-	// The list of pending refs is complete only after the site has reached returnRevision, and a sweep has
-	// compared the registry with the catalog. Until then, the site counts as returning.
 	if m.reachedAt.IsZero() && a.refs.Reached() >= m.returnRevision {
 		m.reachedAt = a.env.Now()
 	}
-	sweepIsDue := len(a.history.Stale) > 0 // Stale is a channel, so len checks for a signal without taking it
-	if m.reachedAt.IsZero() || sweepIsDue || a.sweeper.Comparing() {
+
+	if !m.knowsAllPending() {
 		return reasonReturning
 	}
 	if m.hasLostTags(ctx) {
@@ -78,17 +74,39 @@ func (m *missedImages) whyBehind(ctx context.Context) *sentence.Sentence {
 			"the registry has lost tags while it was away; see fanoutctl deletions list")
 	}
 
-	isExpected, isUncertain := m.forecastArrivals()
-	if isExpected || m.expectedAt.IsZero() {
+	outlook := m.forecastArrivals()
+	if outlook == arrivalExpected || m.expectedAt.IsZero() {
 		m.expectedAt = time.Now()
 	}
-	isWorthWaiting := isUncertain && time.Since(m.expectedAt) < missedTimeout
-	if isExpected || isWorthWaiting {
+	if m.shouldWait(outlook) {
 		// The health check needs no login, so its answer must not contain the name of a repository.
 		return sentence.New("master-lacks-images",
 			"the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
 	}
 	return nil
+}
+
+// newestRevision returns the revision that the catalog has at the leader. ok is false if this member can't
+// bring its own catalog up to that revision now.
+func (m *missedImages) newestRevision(ctx context.Context) (revision uint64, ok bool) {
+	node := m.agent.Node
+	if !node.CaughtUp() {
+		return 0, false
+	}
+	if err := node.Sync(ctx); err != nil {
+		return 0, false
+	}
+	return node.Catalog().Position().GetRevision(), true
+}
+
+// knowsAllPending reports whether the list of pending refs has all missed images. That is the case once the
+// site has reached returnRevision, and a sweep has compared the registry with the catalog.
+func (m *missedImages) knowsAllPending() bool {
+	if m.reachedAt.IsZero() {
+		return false
+	}
+	sweepIsDue := len(m.agent.history.Stale) > 0 // Stale is a channel, so len checks for a signal without taking it
+	return !sweepIsDue && !m.agent.sweeper.Comparing()
 }
 
 // hasLostTags reports whether the registry has returned without some tags that another master has. The catalog
@@ -98,7 +116,6 @@ func (m *missedImages) whyBehind(ctx context.Context) *sentence.Sentence {
 // through the marker image that it keeps in the registry.
 func (m *missedImages) hasLostTags(ctx context.Context) bool {
 	snap := m.agent.Node.Catalog()
-
 	since := m.absenceStart()
 
 	for deletion := range snap.AllDeletions() {
@@ -153,50 +170,74 @@ func (m *missedImages) wasDeleted(ctx context.Context, ref catalog.Ref) bool {
 	return deleted
 }
 
-// forecastArrivals examines the missed images that are still pending. There are three results:
-//
-//   - isExpected: at least one image should still arrive, so the site waits without a limit.
-//   - isUncertain: none is expected, but one may or may not arrive, so the site waits for missedTimeout.
-//   - neither: there is nothing to wait for.
-//
-// An arrival is uncertain while Harbor scans the image, while its tag waits for the other tags of its rollout,
-// or if it is the only image that keeps failing. If several images fail, the registry as a whole may be
-// broken, so they count as expected.
-func (m *missedImages) forecastArrivals() (isExpected, isUncertain bool) {
-	failingImage := ""
+// forecast describes whether missed images can still arrive.
+type forecast int
+
+const (
+	// noArrival means that there is nothing to wait for.
+	noArrival forecast = iota
+	// arrivalUncertain means that no image is expected, but one may or may not arrive.
+	arrivalUncertain
+	// arrivalExpected means that at least one image should still arrive.
+	arrivalExpected
+)
+
+// shouldWait reports whether the site keeps waiting for missed images. It waits for an expected arrival without
+// a limit, and for an uncertain one for missedTimeout.
+func (m *missedImages) shouldWait(outlook forecast) bool {
+	if outlook == arrivalUncertain {
+		return time.Since(m.expectedAt) < missedTimeout
+	}
+	return outlook == arrivalExpected
+}
+
+// forecastArrivals examines the missed images that are still pending. GetTrouble of a pending ref explains why
+// it is not delivered.
+func (m *missedImages) forecastArrivals() forecast {
+	outlook := noArrival
+	failingImage := "" // the digest of the first image that keeps failing
 	pending, _ := m.agent.refs.PendingRefs()
-	for pendingRef := range pending {
-		// A later push is ignored. Its revision alone does not identify it, because a missed tag that has
-		// moved again also has a later revision. So the ref must also have become pending after reachedAt.
-		isLaterPush := pendingRef.GetRevision() > m.returnRevision && pendingRef.GetSince().AsTime().After(m.reachedAt)
-		if isLaterPush || states.Of(pendingRef).IsLeftAlone() {
+	for p := range pending {
+		// The site does not work on a ref that is "left alone" until a person or a rollout acts.
+		if m.isLaterPush(p) || states.Of(p).IsLeftAlone() {
 			continue
 		}
 
-		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: pendingRef.GetRepository(), Tag: pendingRef.GetTag()})
+		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
 		image := catalog.TagDigest(wanted)
-		awaitsScan := states.Of(pendingRef) == states.Waiting && causes.IsPullRule(pendingRef.GetTrouble())
-		isFailing := states.Of(pendingRef) == states.Failed || pendingRef.GetRefused() // GetRefused stays true during a retry.
-		noOtherImageFails := failingImage == "" || failingImage == image
+		awaitsScan := states.Of(p) == states.Waiting && causes.IsPullRule(p.GetTrouble())
+		isFailing := states.Of(p) == states.Failed || p.GetRefused() // GetRefused stays true during a retry.
 		switch {
-		case awaitsScan, causes.WaitsForSet(pendingRef.GetTrouble()):
-			// Harbor may refuse the image after the scan, or another tag that must move together with this one
-			// may never move.
-			isUncertain = true
-		case isFailing && causes.LastsForImage(pendingRef.GetTrouble()):
+		case awaitsScan:
+			// Harbor may refuse the image after it has scanned it.
+			outlook = arrivalUncertain
+		case causes.WaitsForSet(p.GetTrouble()):
+			// The tag must move together with the other tags of its rollout, which may never move.
+			outlook = arrivalUncertain
+		case !isFailing:
+			return arrivalExpected
+		case causes.LastsForImage(p.GetTrouble()):
 			// The image won't arrive until a person acts, so the site does not wait for it.
-			continue
-		case isFailing && noOtherImageFails:
+		case failingImage == "" || failingImage == image:
 			// So far, this is the only image that fails.
 			failingImage = image
-			isUncertain = true
+			outlook = arrivalUncertain
 		default:
-			// The image is on its way, or it is the second image that fails.
-			return true, false
+			// Several images fail, so the registry as a whole may be broken. The site waits for them.
+			return arrivalExpected
 		}
 	}
 
 	// A tag may have pointed to an image only while the site was away. The site still fetches such a "skipped"
-	// image, because clients may pull it by its digest. Its arrival counts as uncertain.
-	return false, isUncertain || m.agent.deliverer.LacksSkipped()
+	// image, because clients may pull it by its digest.
+	if outlook == noArrival && m.agent.deliverer.LacksSkipped() {
+		return arrivalUncertain
+	}
+	return outlook
+}
+
+// isLaterPush reports whether a ref is pending because of a push after the site's return. Its revision alone
+// does not show that, because a missed tag that has moved again also has a later revision.
+func (m *missedImages) isLaterPush(p *treev1.PendingRef) bool {
+	return p.GetRevision() > m.returnRevision && p.GetSince().AsTime().After(m.reachedAt)
 }

@@ -71,8 +71,8 @@ func (a *Agent) queryReadOnlyMode(ctx context.Context) (bool, error) {
 // uploadProbe tests whether the registry can store content. It uploads a blob to the repository of the agent's
 // marker image, because a refused delivery may concern only one image or one project.
 //
-// run decides whether a probe is due, and counts the failures. check makes one probe: it combines the evidence
-// from failed deliveries with a test upload, which upload makes.
+// One probe combines such a test upload with the evidence from failed deliveries. A success counts at once,
+// and a failure only when further failures have confirmed it.
 type uploadProbe struct {
 	agent *Agent
 
@@ -83,8 +83,8 @@ type uploadProbe struct {
 	lastUploadFailed bool
 }
 
-// isUnconfirmed reports whether the probe has failed, but not yet often enough to confirm the failure.
-func (p *uploadProbe) isUnconfirmed() bool {
+// awaitsConfirmation reports whether the probe has failed, but not yet often enough to confirm the failure.
+func (p *uploadProbe) awaitsConfirmation() bool {
 	return p.failures > 0 && p.failures < requiredUploadFailures
 }
 
@@ -92,7 +92,7 @@ func (p *uploadProbe) isUnconfirmed() bool {
 // run is needed only after the next refused delivery.
 func (p *uploadProbe) due() <-chan time.Time {
 	switch {
-	case p.isUnconfirmed():
+	case p.awaitsConfirmation():
 		return time.After(uploadRetryDelay)
 	case p.failures > 0:
 		return time.After(uploadInterval)
@@ -104,18 +104,20 @@ func (p *uploadProbe) due() <-chan time.Time {
 	return nil
 }
 
-// run probes the registry if a probe is due, and stores a confirmed result. While a load balancer sends health
-// checks to this agent, it probes regularly. Otherwise it probes only after a refused delivery, and then until
-// a probe succeeds. It does nothing while the registry's own health check fails.
+// run probes the registry if a probe is due and needed, and stores a confirmed result. It does nothing while
+// the registry's own health check fails.
 func (p *uploadProbe) run(ctx context.Context) {
 	a := p.agent
-	isDue := p.isUnconfirmed() || time.Since(p.lastProbeAt) >= uploadInterval
+	isDue := p.awaitsConfirmation() || time.Since(p.lastProbeAt) >= uploadInterval
 	if !isDue || a.Checks.State().Err != nil {
 		return
 	}
 
+	// Probes are needed after a refused delivery, and then until one succeeds. They are always needed while a
+	// load balancer sends health checks to this agent.
 	refusal := p.strongestEvidence()
-	if refusal == noRefusal && p.failures == 0 && !a.balancer.isBeingChecked() {
+	isNeeded := refusal != noRefusal || p.failures > 0 || a.balancer.isBeingChecked()
+	if !isNeeded {
 		return
 	}
 
@@ -126,9 +128,10 @@ func (p *uploadProbe) run(ctx context.Context) {
 	} else {
 		p.failures++
 	}
-	if !p.isUnconfirmed() {
-		a.noteProbe(func(s *local.RegistryState) { s.UploadErr = err })
+	if p.awaitsConfirmation() {
+		return
 	}
+	a.noteProbe(func(s *local.RegistryState) { s.UploadErr = err })
 }
 
 // check returns why the registry can store nothing, or nil if it can store content. refusal is the evidence
@@ -140,17 +143,20 @@ func (p *uploadProbe) check(ctx context.Context, refusal evidence) error {
 		return registry.ErrTooMany
 	}
 
-	err := p.upload(ctx)
-	if err == nil && p.lastUploadFailed {
-		p.agent.retryRefused()
+	if err := p.upload(ctx); err != nil {
+		p.lastUploadFailed = true
+		return err
 	}
-	p.lastUploadFailed = err != nil
+	if p.lastUploadFailed {
+		p.agent.retryRefused()
+		p.lastUploadFailed = false
+	}
 
-	if err == nil && refusal == diskFull {
+	if refusal == diskFull {
 		// The test blob fits, but the remaining space is too small for images.
 		return registry.ErrDiskFull
 	}
-	return err
+	return nil
 }
 
 // upload makes one test upload. It returns an error only if the failure suggests that the registry as a whole
@@ -172,10 +178,10 @@ func (p *uploadProbe) upload(ctx context.Context) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("test upload: %w", registry.ErrHangs)
 	}
-	if err == nil || !causes.SuggestsNoStorage(a.explainer.Explain(ref, err)) {
-		return nil
+	if err != nil && causes.SuggestsNoStorage(a.explainer.Explain(ref, err)) {
+		return err
 	}
-	return err
+	return nil
 }
 
 // evidence describes what the failed deliveries suggest about the registry. A higher value is stronger
