@@ -116,7 +116,7 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 		case ahead != "":
 			readiness.aheadSite.Store(&ahead)
 		default:
-			// No member is ahead, so the registry has caught up. Record that for the next start.
+			// No member is ahead, so the registry has caught up. Record that in the file for the next start.
 			if err := atomicfile.Replace(readiness.file, []byte(readiness.stamp), 0o600); err != nil {
 				a.Logger.Warn("after a restart, the registry will be ready only with a majority of its group", "error", err)
 			}
@@ -134,7 +134,7 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 // example before the site has its vote in the group and has compared its registry with the catalog.
 func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
 	checks := a.readinessChecks()
-	// Ignore the check of the certificate. The check "raft" already requires contact with a leader.
+	// The certificate is needed here only to reach the leader, and the check "raft" already covers that.
 	delete(checks, "certificate")
 	if !isReady(checks) || !a.Node.CaughtUp() {
 		return "", false

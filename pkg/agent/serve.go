@@ -130,24 +130,9 @@ func (a *Agent) routes() map[string]http.Handler {
 // serve starts all servers as goroutines of group. They stop when ctx ends.
 func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listeners) {
 	fabricOpts := append(transfer.ServerOptions(), grpc.MaxRecvMsgSize(tree.MaxMessage))
-	if a.Identity != nil {
-		// With TLS, more servers share the fabric address. A client chooses its server by the protocol that it
-		// offers in the handshake (ALPN), so an alpn.Port is a listener for one protocol and not a TCP port.
-		// These servers are for sites that join, for reporters, and for people who log in.
-		joinServer := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
-		group.Go(func() error { return joinServer.Run(ctx) })
-
-		tokenFile := a.Config.Reporter.TokenFile
-		reporterServer := reporters.New(a.listenerAdmin, a.member.Catalog, tokenFile, a.handshakeTimeout())
-		group.Go(func() error { return reporterServer.Run(ctx) })
-
-		otherPorts := []*alpn.Port{joinServer.Port, reporterServer.Port}
-		if a.Login != nil {
-			loginPort := alpn.NewPort(login.Protocol, a.Identity.LoginServerTLS())
-			a.serveGRPC(ctx, group, loginPort, append(transfer.ServerOptions(), a.loginOptions()...), guard.Login)
-			otherPorts = append(otherPorts, loginPort)
-		}
-
+	if hasTLS := a.Identity != nil; hasTLS {
+		// The credentials pass each connection that asks for another protocol on to that protocol's server.
+		otherPorts := a.serveOtherProtocols(ctx, group)
 		creds := alpn.Credentials(a.Identity.ServerTLS(), otherPorts...)
 		creds = a.Identity.Watched(creds, nil /* allow */)
 		fabricOpts = append(fabricOpts, grpc.Creds(halfopen.Credentials(creds, maxHandshakes)))
@@ -156,6 +141,29 @@ func (a *Agent) serve(ctx context.Context, group *errgroup.Group, opened listene
 	a.serveGRPC(ctx, group, liveness.Listener(opened.fabric), fabricOpts, guard.Fabric)
 	a.serveGRPC(ctx, group, setup.SocketUsers{Listener: opened.socket}, transfer.ServerOptions(), guard.Socket)
 	a.serveHTTP(ctx, group, opened.http)
+}
+
+// serveOtherProtocols starts the further servers that share the fabric address if it uses TLS. They are for
+// sites that join, for the reporters of clusters, and for people who log in.
+//
+// A client chooses its server by the protocol that it offers in the TLS handshake (ALPN). Each returned
+// alpn.Port is the listener for one protocol, and not a TCP port.
+func (a *Agent) serveOtherProtocols(ctx context.Context, group *errgroup.Group) []*alpn.Port {
+	joinServer := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
+	group.Go(func() error { return joinServer.Run(ctx) })
+
+	tokenFile := a.Config.Reporter.TokenFile
+	reporterServer := reporters.New(a.listenerAdmin, a.member.Catalog, tokenFile, a.handshakeTimeout())
+	group.Go(func() error { return reporterServer.Run(ctx) })
+
+	ports := []*alpn.Port{joinServer.Port, reporterServer.Port}
+	if a.Login != nil {
+		loginPort := alpn.NewPort(login.Protocol, a.Identity.LoginServerTLS())
+		loginOpts := append(transfer.ServerOptions(), a.loginOptions()...)
+		a.serveGRPC(ctx, group, loginPort, loginOpts, guard.Login)
+		ports = append(ports, loginPort)
+	}
+	return ports
 }
 
 // serveHTTP starts the HTTP server and the web page as goroutines of group. They stop when ctx ends.
@@ -212,11 +220,12 @@ func (a *Agent) serveGRPC(
 ) {
 	isFabric := entryPoint == guard.Fabric
 	opts = append(opts, a.newGuard(entryPoint).Options()...)
-	opts = append(opts, grpc.ConnectionTimeout(a.handshakeTimeout()))
 	if isFabric {
 		opts = append(opts, grpc.StatsHandler(a.Counts.Links.Through(a.Config.Group, nil /* linkKind */)))
-		// This timeout replaces the one above, because the link of another agent may have a long queue.
+		// Agents get their own timeout for the handshake, because their links may have long queues.
 		opts = append(opts, grpc.ConnectionTimeout(cmp.Or(a.opts.Timeouts.Call, liveness.Timeout)))
+	} else {
+		opts = append(opts, grpc.ConnectionTimeout(a.handshakeTimeout()))
 	}
 
 	server := grpc.NewServer(opts...)
@@ -232,21 +241,25 @@ func (a *Agent) serveGRPC(
 	group.Go(func() error { return server.Serve(listener) })
 	group.Go(func() error {
 		<-ctx.Done()
-		stopped := make(chan struct{})
-		go func() {
-			server.GracefulStop()
-			close(stopped)
-		}()
-
-		// Calls that have not finished within stopTimeout are canceled.
-		timer := time.NewTimer(stopTimeout)
-		defer timer.Stop()
-		select {
-		case <-stopped:
-		case <-timer.C:
-			server.Stop()
-			<-stopped
-		}
+		stopGRPC(server)
 		return nil
 	})
+}
+
+// stopGRPC stops a server gracefully. It cancels the calls that have not finished within stopTimeout.
+func stopGRPC(server *grpc.Server) {
+	stopped := make(chan struct{})
+	go func() {
+		server.GracefulStop()
+		close(stopped)
+	}()
+
+	timer := time.NewTimer(stopTimeout)
+	defer timer.Stop()
+	select {
+	case <-stopped:
+	case <-timer.C:
+		server.Stop()
+		<-stopped
+	}
 }

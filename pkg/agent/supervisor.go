@@ -177,64 +177,53 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 	}
 }
 
+// stopgapHandle refers to the stopgap server while one runs. Its zero value means that none runs.
+type stopgapHandle struct{ stop func() }
+
+func (h *stopgapHandle) isRunning() bool { return h.stop != nil }
+
+func (h *stopgapHandle) stopIfRunning() {
+	if h.isRunning() {
+		h.stop()
+		h.stop = nil
+	}
+}
+
 // runAgents runs one agent after another, for as long as they fail because of the disk or the data on it. It
 // returns any other error. While no agent runs, a stopgap server answers in the agent's place and reports the
 // reason.
 func (s *Supervisor) runAgents(ctx context.Context) error {
-	// endStopgap stops the stopgap server that was started last.
-	endStopgap := func() {}
-	defer func() { endStopgap() }()
-	stopgapRuns := false
+	standIn := &stopgapHandle{}
+	defer standIn.stopIfRunning()
 
 	for pause := time.Second; ; pause = min(2*pause, maxStartPause) {
 		cfg := s.config.Load()
 		startedAt := time.Now()
-		a, err := s.open(cfg)
-		openDuration := time.Since(startedAt)
-		if err == nil {
-			// The agent takes the addresses over from the stopgap server, and runs until it fails or ctx ends.
-			endStopgap()
-			stopgapRuns = false
-			s.agent.Store(a)
-			err = a.run(ctx, s.setServing)
-			s.agent.Store(nil)
-		}
+		openDuration, err := s.runOneAgent(ctx, cfg, standIn)
 		if err == nil {
 			// The agent has stopped normally.
 			return nil
 		}
 
-		// siteErr is nil unless the disk or the data on it has caused the failure.
-		siteErr := datadir.Diagnose(cfg.DataDir, err)
-		if siteErr == nil {
+		// diskErr is nil unless the disk or the data on it has caused the failure.
+		diskErr := datadir.Diagnose(cfg.DataDir, err)
+		if diskErr == nil {
 			return err
 		}
-		condition := stopgap.Explain(cfg, siteErr)
-		previous := s.condition.Swap(condition)
-		switch {
-		case datadir.Unusable(siteErr):
-			s.logger.Error("the agent can't use its data, and leaves it unchanged",
-				"reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
-		case previous.GetCause() != condition.GetCause() || time.Since(startedAt) > time.Minute:
-			// Log a new cause, or the failure of an attempt that lasted over a minute. A quick failure with
-			// the same cause as before is not logged again.
-			s.logger.Error("the agent can't start, and tries again",
-				"reason", condition.GetSummary(), "error", siteErr, "to_do", condition.GetMend())
-		}
+		s.noteFailure(cfg, diskErr, startedAt)
 
-		if !stopgapRuns {
+		if !standIn.isRunning() {
 			stop, err := s.startStopgap(cfg)
 			if err != nil {
 				return err
 			}
-			endStopgap = stop
-			stopgapRuns = true
+			standIn.stop = stop
 		}
 		s.setServing()
 
 		// With unusable data, only wait to be stopped. Another start could happen while a person has moved
 		// only half of the data away.
-		if datadir.Unusable(siteErr) {
+		if datadir.Unusable(diskErr) {
 			<-ctx.Done()
 			return nil
 		}
@@ -245,6 +234,42 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		if !wait.Sleep(ctx, max(pause, slowStartPause)) {
 			return nil
 		}
+	}
+}
+
+// runOneAgent opens an agent, and runs it until it fails or ctx ends. It returns how long the opening took,
+// even with an error.
+func (s *Supervisor) runOneAgent(
+	ctx context.Context, cfg *config.Config, standIn *stopgapHandle,
+) (openDuration time.Duration, err error) {
+	startedAt := time.Now()
+	a, err := s.open(cfg)
+	openDuration = time.Since(startedAt)
+	if err != nil {
+		return openDuration, err
+	}
+
+	// The agent takes the addresses over from the stopgap server.
+	standIn.stopIfRunning()
+	s.agent.Store(a)
+	err = a.run(ctx, s.setServing)
+	s.agent.Store(nil)
+	return openDuration, err
+}
+
+// noteFailure stores and logs why the attempt that began at startedAt has failed. A quick failure with the same
+// cause as before is not logged again.
+func (s *Supervisor) noteFailure(cfg *config.Config, diskErr error, startedAt time.Time) {
+	condition := stopgap.Explain(cfg, diskErr)
+	previous := s.condition.Swap(condition)
+	hasNewCause := previous.GetCause() != condition.GetCause()
+	switch {
+	case datadir.Unusable(diskErr):
+		s.logger.Error("the agent can't use its data, and leaves it unchanged",
+			"reason", condition.GetSummary(), "error", diskErr, "to_do", condition.GetMend())
+	case hasNewCause || time.Since(startedAt) > time.Minute:
+		s.logger.Error("the agent can't start, and tries again",
+			"reason", condition.GetSummary(), "error", diskErr, "to_do", condition.GetMend())
 	}
 }
 

@@ -77,12 +77,12 @@ func (a *Agent) webhookHandler(parse func([]byte) ([]registry.Event, error)) htt
 // Events about a repository that maps to no name of the catalog are ignored.
 func (a *Agent) handleWebhook(ctx context.Context, parse func([]byte) ([]registry.Event, error), body []byte) error {
 	events, err := parse(body) // the valid events are returned even with an error
-	hasCatalogName := false
 	for _, ev := range events {
-		ev.Repository, hasCatalogName = a.Names.CatalogName(ev.Repository)
-		if !hasCatalogName {
+		catalogName, ok := a.Names.CatalogName(ev.Repository)
+		if !ok {
 			continue
 		}
+		ev.Repository = catalogName
 		a.handleEvent(ctx, ev)
 	}
 	return err
@@ -104,11 +104,11 @@ func (a *Agent) isIgnoredEvent(ev registry.Event) bool {
 	return isOwnContent || ev.UserAgent == userAgent(a.Version) || a.Registry.InProxyCache(ev.Repository)
 }
 
-// handleEvent makes the agent examine the tag or the digest of an event, unless the event is ignored or
-// reports the agent's own delivery.
+// handleEvent makes the agent examine the tag or the digest of an event, unless the event is ignored.
 //
-// A registry may send a notification before it serves the change. So ExpectChange polls the registry, and
-// queues the key once the change is visible. Its last argument is the delay before the first poll.
+// A registry may send a notification before it serves the change. So the handlers below call ExpectChange,
+// which polls the registry, and queues the key once the change is visible. Its last argument is the delay
+// before the first poll.
 func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	if a.isIgnoredEvent(ev) {
 		return
@@ -125,35 +125,49 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	}
 
 	_, isFallbackTag := registry.IsFallbackTag(ev.Tag)
-	key := queue.Key{Repository: ev.Repository, Tag: ev.Tag}
 	switch {
 	case isFallbackTag:
-		// A fallback tag lists the referrers of a manifest, such as its signatures. ExpectChange returns false
-		// if it does not poll for this change, and the key is then queued directly.
-		if !a.publisher.ExpectChange(key, change, 0 /* firstCheck */) {
-			a.publisher.QueueChanged(ctx, key)
-		}
+		a.handleFallbackTagEvent(ctx, ev, change)
 	case ev.Tag != "":
-		// A tag was pushed or deleted.
-		if ev.Action == registry.ActionPush {
-			if isOwnPut := a.notePushEvent(ev, eventTime); isOwnPut {
-				// The agent's own delivery wrote the tag and has already read it, so the tag needs no check.
-				return
-			}
-		}
+		a.handleTagEvent(ev, change)
+	case ev.Digest != "":
+		a.handleDigestEvent(ev, change)
+	}
+}
 
-		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
+// handleFallbackTagEvent handles the change of a fallback tag, which lists the referrers of a manifest, such as
+// its signatures.
+func (a *Agent) handleFallbackTagEvent(ctx context.Context, ev registry.Event, change publish.Announcement) {
+	key := queue.Key{Repository: ev.Repository, Tag: ev.Tag}
+	if isPolled := a.publisher.ExpectChange(key, change, 0 /* firstCheck */); !isPolled {
+		a.publisher.QueueChanged(ctx, key)
+	}
+}
+
+// handleTagEvent handles the push or the deletion of an ordinary tag.
+func (a *Agent) handleTagEvent(ev registry.Event, change publish.Announcement) {
+	if ev.Action == registry.ActionPush {
+		if isOwnPut := a.notePushEvent(ev, change.At); isOwnPut {
+			// The agent's own delivery wrote the tag and has already read it, so the tag needs no check.
+			return
+		}
+	}
+
+	a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
+	key := queue.Key{Repository: ev.Repository, Tag: ev.Tag}
+	a.publisher.ExpectChange(key, change, publish.FirstCheck)
+	a.queue.Add(key)
+}
+
+// handleDigestEvent handles the push or the deletion of a manifest by its digest, without a tag.
+func (a *Agent) handleDigestEvent(ev registry.Event, change publish.Announcement) {
+	key := queue.Key{Repository: ev.Repository, Digest: ev.Digest}
+	switch {
+	case a.Config.Headquarters() && ev.Action == registry.ActionPush:
 		a.publisher.ExpectChange(key, change, publish.FirstCheck)
 		a.queue.Add(key)
-	case ev.Digest != "" && a.Config.Headquarters() && ev.Action == registry.ActionPush:
-		// A push by digest, without a tag.
-		key.Digest = ev.Digest
-		a.publisher.ExpectChange(key, change, publish.FirstCheck)
-		a.queue.Add(key)
-	case ev.Digest != "" && ev.Action == registry.ActionDelete:
-		key.Digest = ev.Digest
-		// A deletion by digest. The registry may delete the tags of this manifest next, so the check is
-		// delayed.
+	case ev.Action == registry.ActionDelete:
+		// The registry may delete the tags of this manifest next, so the check is delayed.
 		a.queue.Later(key, reconciler.DeletionTime)
 	}
 }

@@ -48,6 +48,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		next = proto.CloneOf(set.GetAccess())
 	}
 
+	// Only headquarters makes new versions of the table.
 	if m.isHeadquarters {
 		// An expected version of 0 means that any version may be replaced.
 		expected := set.GetExpect()
@@ -62,6 +63,9 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if err := validateAccess(next); err != nil {
 		return err
 	}
+
+	// At headquarters, next always has a new version, so only the rules can show that nothing changes. Decided
+	// means that roles and grants have been set before.
 	hasSameRules := m.isHeadquarters && m.access.GetDecided() && haveSameRules(m.access, next)
 	if hasSameRules || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
@@ -104,8 +108,7 @@ func (m *Machine) completeAccess(next *catalogv1.Access, actor string) {
 		recovery.NoteChanges(m.access, next)
 	}
 
-	// Decided means that the roles and grants have been set. A table may exist before that, for its other
-	// settings.
+	// The roles and grants are now set. A table may have existed before, for its other settings.
 	next.Decided = true
 }
 
@@ -228,34 +231,43 @@ func NewerAccess(received, stored *catalogv1.Access) bool {
 // Older versions stored grants with invalid patterns, which no group can match. Such a grant limits the groups
 // that it was probably meant for, but never gives them more repositories.
 func Granted(table *catalogv1.Access, group string) *catalogv1.Subscription {
-	// Evaluate the grants with each group pattern as it is written. If all patterns are valid, that is the
-	// result.
-	groups := pattern.Groups(grouppath.Headquarters(group))
+	syntax := pattern.Groups(grouppath.Headquarters(group))
 	asWritten := func(p string) []string { return []string{p} }
 	literal := grantedWith(table, group, asWritten)
-	isInvalid := func(p string) bool { return groups.Check(p) != nil }
-	hasInvalidPattern := func(g *catalogv1.Grant) bool { return slices.ContainsFunc(g.GetGroups(), isInvalid) }
-	if !slices.ContainsFunc(table.GetGrants(), hasInvalidPattern) {
+	if !hasInvalidGroupPattern(table, syntax.Check) {
 		return literal
 	}
 
-	// Evaluate the grants again, with the patterns that were probably intended. The group gets only the
-	// repositories that both results allow.
-	intended := grantedWith(table, group, groups.GuessIntended)
+	intended := grantedWith(table, group, syntax.GuessIntended)
+	return intersectGranted(literal, intended)
+}
 
-	// Nil allows all repositories, so the other result alone sets the limit.
-	if literal == nil {
-		return intended
+// hasInvalidGroupPattern reports whether check fails for a group pattern in one of the table's grants.
+func hasInvalidGroupPattern(table *catalogv1.Access, check func(string) error) bool {
+	for _, g := range table.GetGrants() {
+		for _, p := range g.GetGroups() {
+			if check(p) != nil {
+				return true
+			}
+		}
 	}
-	if intended == nil {
-		return literal
+	return false
+}
+
+// intersectGranted returns the repositories that both a and b allow. As in Granted, nil allows all
+// repositories.
+func intersectGranted(a, b *catalogv1.Subscription) *catalogv1.Subscription {
+	if a == nil {
+		return b
+	}
+	if b == nil {
+		return a
 	}
 
+	scopeA := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{a}}
+	scopeB := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{b}}
 	both := &catalogv1.Subscription{}
-	scope := func(s *catalogv1.Subscription) *catalogv1.Scope {
-		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{s}}
-	}
-	for _, s := range Common(scope(literal), scope(intended)).GetAnyOf() {
+	for _, s := range Common(scopeA, scopeB).GetAnyOf() {
 		both.Repositories = append(both.Repositories, s.GetRepositories()...)
 	}
 	return both
