@@ -70,11 +70,13 @@ func OrderedAt(rec *catalogv1.Record) time.Time {
 }
 
 // setOrderedAt sets the field ordered_at of a record that this edit changes. It does nothing below feature
-// level 5.
+// level 5 (feature.Lifecycle), at which some members don't know that field.
 func (e *edit) setOrderedAt(rec *catalogv1.Record, at *timestamppb.Timestamp) {
 	if e.machine.level < feature.Lifecycle {
 		return
 	}
+
+	// The lifecycle may be shared with the stored record, which must not be modified.
 	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
 	rec.Lifecycle.OrderedAt = proto.CloneOf(at)
 }

@@ -22,9 +22,7 @@ func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Ref
 		return refuse(ErrUnknown, "a member of this group is too old to change settings in one step: upgrade its agent")
 	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "settings are applied at headquarters only")
-	case set.GetAccessVersion() != m.access.GetVersion(),
-		!samePolicies(set.GetPolicies(), m.policies),
-		!bytes.Equal(set.GetPlansSum(), plansSum(m.plans)):
+	case !m.isBasedOnCurrentSettings(set):
 		return refuse(ErrConflict, "the settings have changed since they were read")
 	}
 
@@ -37,6 +35,14 @@ func (m *Machine) applySettings(set *catalogv1.ApplySettings, actor string) *Ref
 		}
 	}
 	return nil
+}
+
+// isBasedOnCurrentSettings reports whether the settings are still those from which set was drafted. All settings
+// except policies and plans are stored in the access table, so its version covers them.
+func (m *Machine) isBasedOnCurrentSettings(set *catalogv1.ApplySettings) bool {
+	return set.GetAccessVersion() == m.access.GetVersion() &&
+		samePolicies(set.GetPolicies(), m.policies) &&
+		bytes.Equal(set.GetPlansSum(), plansSum(m.plans))
 }
 
 // changeSetting applies a change of one kind of settings, and refuses any other change.

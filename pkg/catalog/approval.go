@@ -37,17 +37,12 @@ func (m *Machine) refuseUnapproved(rollout *catalogv1.Rollout) *Refusal {
 // gate comes before it. It returns nil if there is no such wave. A wave for headquarters alone needs no
 // approval, since headquarters serves a push at once anyway.
 func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
-	// The path of a group below headquarters contains a slash, and a pattern with a wildcard may match such a path.
-	mayBeBelowHeadquarters := func(path string) bool { return strings.ContainsAny(path, "/*?[{") }
-
+	// Before and After are the gates before and after a wave.
 	for _, w := range p.GetWaves() {
 		if slices.ContainsFunc(w.Before, isApproval) {
 			return nil
 		}
-		mayReleaseBelow := slices.ContainsFunc(w.Groups, mayBeBelowHeadquarters) ||
-			slices.ContainsFunc(w.Patterns, mayBeBelowHeadquarters) ||
-			len(w.MatchLabels) > 0
-		if mayReleaseBelow {
+		if mayReleaseBelowHeadquarters(w) {
 			return w
 		}
 		if slices.ContainsFunc(w.After, isApproval) {
@@ -55,6 +50,16 @@ func firstUnapprovedWave(p *catalogv1.Plan) *catalogv1.Wave {
 		}
 	}
 	return nil
+}
+
+// mayReleaseBelowHeadquarters reports whether a wave names a group below headquarters, or has a pattern or
+// labels that could select one.
+func mayReleaseBelowHeadquarters(w *catalogv1.Wave) bool {
+	// The path of a group below headquarters contains a slash, and a pattern with a wildcard may match such a path.
+	hasSlashOrWildcard := func(path string) bool { return strings.ContainsAny(path, "/*?[{") }
+	return slices.ContainsFunc(w.Groups, hasSlashOrWildcard) ||
+		slices.ContainsFunc(w.Patterns, hasSlashOrWildcard) ||
+		len(w.MatchLabels) > 0
 }
 
 func isApproval(g *catalogv1.Gate) bool { return g.GetApproval() != nil }
@@ -74,6 +79,7 @@ func (s *Snapshot) Withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) 
 	return s.withholds(p, items)
 }
 
+// withholds implements Snapshot.Withholds. It is a method of state, so that the Machine can call it too.
 func (s *state) withholds(p *catalogv1.Plan, items []*catalogv1.RolloutItem) *catalogv1.Policy {
 	for _, w := range p.GetWaves() {
 		if !isOnlyForHeadquarters(w) || slices.ContainsFunc(w.GetBefore(), isApproval) {
@@ -94,7 +100,14 @@ func isOnlyForHeadquarters(w *catalogv1.Wave) bool {
 	if len(w.GetGroups()) != 1 || len(w.GetMatchLabels()) > 0 {
 		return false
 	}
+
 	group := w.GetGroups()[0]
-	isOtherPattern := func(pattern string) bool { return pattern != group }
-	return grouppath.Parent(group) == "" && !slices.ContainsFunc(w.GetPatterns(), isOtherPattern)
+	for _, pattern := range w.GetPatterns() {
+		if pattern != group {
+			return false
+		}
+	}
+
+	// Headquarters is the only group without a parent.
+	return grouppath.Parent(group) == ""
 }

@@ -53,18 +53,7 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	}
 
 	ended := s.endedRollouts()
-
-	// An unsettled rollout refers to the rollouts that have taken over its refs (SupersededBy). These are still
-	// needed, and are not archived.
-	needed := map[string]bool{}
-	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if !r.Settled {
-			for _, it := range r.Items {
-				needed[it.SupersededBy] = true
-			}
-		}
-		return true
-	})
+	needed := s.rolloutsNeededByUnsettled()
 
 	// Go from the newest to the oldest, so that the newest unfinished rollbacks stay out of the archive.
 	unfinished := 0
@@ -80,6 +69,21 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 
 	slices.Reverse(out)
 	return out
+}
+
+// rolloutsNeededByUnsettled returns the IDs of the rollouts that have taken over a ref from an unsettled rollout.
+// The unsettled rollout still refers to them, so they must not be archived.
+func (s *state) rolloutsNeededByUnsettled() map[string]bool {
+	needed := map[string]bool{}
+	s.rollouts.Scan(func(r *catalogv1.Rollout) bool {
+		if !r.Settled {
+			for _, it := range r.Items {
+				needed[it.SupersededBy] = true
+			}
+		}
+		return true
+	})
+	return needed
 }
 
 // isUnfinishedRollback reports whether a group may still have or run the release that a rollout has rolled back.
@@ -142,39 +146,59 @@ func Outline(a *catalogv1.ArchivedRollout) (*catalogv1.Rollout, error) {
 	return decodeArchived(a, "groups", "steps")
 }
 
-// decodeArchived decompresses and decodes an archived rollout. The parameter without lists the fields to skip.
-// The result is still in the form that compactRollout returns.
-func decodeArchived(archived *catalogv1.ArchivedRollout, without ...protoreflect.Name) (*catalogv1.Rollout, error) {
-	reader, err := gzip.NewReader(bytes.NewReader(archived.GetData()))
+// decodeArchived decompresses and decodes an archived rollout, without the fields in skip. The result is still
+// in the form that compactRollout returns.
+func decodeArchived(archived *catalogv1.ArchivedRollout, skip ...protoreflect.Name) (*catalogv1.Rollout, error) {
+	data, err := decompressRollout(archived.GetData())
 	if err != nil {
 		return nil, fmt.Errorf("archived rollout %s: %w", archived.GetId(), err)
+	}
+
+	rollout, err := unmarshalRollout(data, skip)
+	if err != nil {
+		return nil, fmt.Errorf("archived rollout %s: %w", archived.GetId(), err)
+	}
+	return rollout, nil
+}
+
+// decompressRollout returns the wire format of a compressed rollout, unless it is too large.
+func decompressRollout(compressed []byte) ([]byte, error) {
+	reader, err := gzip.NewReader(bytes.NewReader(compressed))
+	if err != nil {
+		return nil, err
 	}
 	data, err := io.ReadAll(io.LimitReader(reader, maxUnpackedRolloutBytes+1))
-	if err == nil && len(data) > maxUnpackedRolloutBytes {
-		err = fmt.Errorf("more than %d bytes", maxUnpackedRolloutBytes)
+	if err != nil {
+		return nil, err
 	}
+	if len(data) > maxUnpackedRolloutBytes {
+		return nil, fmt.Errorf("more than %d bytes", maxUnpackedRolloutBytes)
+	}
+	return data, nil
+}
 
-	// The unwanted fields are removed from the wire format, in place, so that they are never decoded.
+// unmarshalRollout decodes a rollout without the fields in skip. It first removes these fields from data, in
+// place, so that they are never decoded.
+func unmarshalRollout(data []byte, skip []protoreflect.Name) (*catalogv1.Rollout, error) {
 	rollout := &catalogv1.Rollout{}
 	fields := rollout.ProtoReflect().Descriptor().Fields()
+
 	kept := data[:0]
-	for rest := data; err == nil && len(rest) > 0; {
-		field, _, n := protowire.ConsumeField(rest)
-		if n < 0 {
-			err = protowire.ParseError(n)
-			break
+	for rest := data; len(rest) > 0; {
+		number, _, size := protowire.ConsumeField(rest)
+		if size < 0 {
+			return nil, protowire.ParseError(size)
 		}
-		if f := fields.ByNumber(field); f == nil || !slices.Contains(without, f.Name()) {
-			kept = append(kept, rest[:n]...)
+		field := fields.ByNumber(number) // nil if this version does not know the field
+		isSkipped := field != nil && slices.Contains(skip, field.Name())
+		if !isSkipped {
+			kept = append(kept, rest[:size]...)
 		}
-		rest = rest[n:]
+		rest = rest[size:]
 	}
 
-	if err == nil {
-		err = proto.Unmarshal(kept, rollout)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("archived rollout %s: %w", archived.GetId(), err)
+	if err := proto.Unmarshal(kept, rollout); err != nil {
+		return nil, err
 	}
 	return rollout, nil
 }
@@ -195,21 +219,26 @@ func compactRollout(r *catalogv1.Rollout) *catalogv1.Rollout {
 		g.Group = ""
 		g.Wave = 0
 		g.Moved = 0
-
-		if g.Waited != nil {
-			g.Waited.Nanos = 0
-		}
-		times := []*timestamppb.Timestamp{g.Released, g.Since}
-		for _, receipt := range g.Receipts {
-			times = append(times, receipt.At, receipt.Got)
-		}
-		for _, at := range times {
-			if at != nil {
-				at.Nanos = 0
-			}
-		}
+		truncateTimesToSeconds(g)
 	}
 	return r
+}
+
+// truncateTimesToSeconds clears the fractions of seconds in the times of a rollout's group.
+func truncateTimesToSeconds(g *catalogv1.RolloutGroup) {
+	if g.Waited != nil {
+		g.Waited.Nanos = 0
+	}
+
+	times := []*timestamppb.Timestamp{g.Released, g.Since}
+	for _, receipt := range g.Receipts {
+		times = append(times, receipt.At, receipt.Got)
+	}
+	for _, at := range times {
+		if at != nil {
+			at.Nanos = 0
+		}
+	}
 }
 
 // expandRollout restores the path, the wave and Before of each group, which compactRollout has cleared. They may
@@ -255,8 +284,7 @@ func (s *state) archivedIndex(id string) int {
 }
 
 // archive replaces a rollout with its archived form. During a restore there is no rollout to replace, so the
-// archived form is only added. archive also drops the oldest archived rollouts if they are too old, or if the
-// archive is too large.
+// archived form is only added.
 func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	switch {
 	case m.level < feature.RolloutArchive:
@@ -271,19 +299,33 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 	}
 
 	rollout := m.rollout(archived.Id)
-	if rollout != nil && !(Ended(rollout) && rollout.Settled) {
+	switch {
+	case rollout == nil:
+		// This is a restore, so only the archived form exists.
+		rollout = unarchiveIfValid(archived)
+	case !Ended(rollout) || !rollout.Settled:
 		return refuse(ErrInvalid, "rollout %s is %s, and can still change", rollout.Id, rollout.Phase)
 	}
-	if rollout == nil {
-		// This is a restore. Decode the rollout, so that the images that it rolled back are remembered.
-		if saved, err := Unarchive(archived); err == nil && validateRollout(saved) == nil {
-			rollout = saved
-		}
-	}
 
+	// The images that the rollout has rolled back stay known outside the archive.
 	m.rememberUndone(rollout)
 	m.rollouts.Delete(&catalogv1.Rollout{Id: archived.Id})
+	m.addToArchive(archived)
+	return nil
+}
 
+// unarchiveIfValid decodes an archived rollout. It returns nil if that fails, or if the rollout is invalid.
+func unarchiveIfValid(archived *catalogv1.ArchivedRollout) *catalogv1.Rollout {
+	rollout, err := Unarchive(archived)
+	if err != nil || validateRollout(rollout) != nil {
+		return nil
+	}
+	return rollout
+}
+
+// addToArchive adds a rollout to the archive. It then drops the oldest rollouts if the archive is too large, or
+// if they are too old.
+func (m *Machine) addToArchive(archived *catalogv1.ArchivedRollout) {
 	kept := append(slices.Clone(m.archived), archived)
 	slices.SortFunc(kept, compareArchived)
 	kept = lastArchived(kept, maxArchiveBytes)
@@ -294,7 +336,6 @@ func (m *Machine) archive(archived *catalogv1.ArchivedRollout) *Refusal {
 		expired++
 	}
 	m.archived = kept[expired:]
-	return nil
 }
 
 // lastArchived returns the longest suffix of list whose rollouts have at most size bytes together.
@@ -316,9 +357,9 @@ func compareArchived(a, b *catalogv1.ArchivedRollout) int {
 func validateArchived(list ...*catalogv1.ArchivedRollout) *Refusal {
 	size := 0
 	for i, a := range list {
+		isOutOfOrder := i > 0 && compareArchived(list[i-1], a) >= 0
 		switch {
-		case a.GetId() == "" || a.Ended == nil,
-			i > 0 && compareArchived(list[i-1], a) >= 0:
+		case a.GetId() == "" || a.Ended == nil || isOutOfOrder:
 			return refuse(ErrInvalid, "archived rollout %s has no ID or no end, or is out of order", quote(a.GetId()))
 		case len(a.Data) == 0 || len(a.Data) > maxArchivedRolloutBytes:
 			return refuse(ErrInvalid, "archived rollout %s has %d bytes, and 1 to %d are stored", quote(a.Id), len(a.Data),

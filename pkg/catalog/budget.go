@@ -13,9 +13,11 @@ import (
 const (
 	// MaxRateOverride is the longest time for which a group can override its budget.
 	MaxRateOverride = 7 * 24 * time.Hour
-	// WaitsForBudget starts the reason that a rollout gives for a group whose transfer a budget has stopped. The
-	// leader of headquarters reports that reason only from feature.Lifecycle on.
-	// Below feature level 6, the machine pauses the group's deadline while the reason has this prefix.
+	// WaitsForBudget is the prefix of the reason that a rollout gives for a group whose transfer a budget has
+	// stopped. The leader of headquarters reports that reason from feature level 5 (feature.Lifecycle) on.
+	//
+	// Below feature level 6, the machine relies on this text: it pauses the group's deadline while the reason
+	// has this prefix.
 	WaitsForBudget = "waits for a budget: "
 	// MaxBudgetBytes is the maximum size of all budgets. They are stored in the access table, and must leave
 	// room there for roles and revocations.
@@ -30,6 +32,7 @@ const (
 // setBudgets replaces the budgets, which limit the bandwidth of links. They are stored in the access table,
 // since that is sent to all groups.
 func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
+	// The list is wrapped in a message, so that it can be copied, compared and measured as a whole.
 	next := proto.CloneOf(&catalogv1.SetBudgets{Budgets: list})
 	switch {
 	case m.level < feature.Lifecycle:
@@ -68,6 +71,8 @@ func validateBudget(b *catalogv1.Budget) *Refusal {
 		return err
 	}
 
+	// A budget has two schedules: Link for the group's link to its parent, and Children for what the group sends
+	// to the groups below it.
 	if len(b.Link) > maxPeriods || len(b.Children) > maxPeriods {
 		return refuse(ErrInvalid, "%s: a schedule has more than %d periods", where, maxPeriods)
 	}
