@@ -13,6 +13,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
 	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/registry"
@@ -173,38 +175,52 @@ func (p testImage) findTag(ctx context.Context) error {
 }
 
 // checkListRepositories checks whether the registry lets the agent list its repositories. The sweep of
-// headquarters needs that list to find pushes for which no webhook arrived. If the registry refuses the list:
-//
-//   - Below headquarters, the check passes.
-//   - If registry.repositories is not set, it fails.
-//   - If that key is set, but no webhooks arrive, it warns.
-//   - Otherwise it passes.
+// headquarters needs that list to find pushes for which no webhook arrived. If the registry refuses the list,
+// registry.repositories can name the repositories instead.
 func (d *Doctor) checkListRepositories(ctx context.Context) Check {
 	const name = "registry: list repositories"
 	const fix = "let the account read the registry's catalog, or name the repositories in registry.repositories: " +
 		"the sweep needs the list to find pushes without a notification"
+	passed := pass(name, "repositories are listed, or named in registry.repositories")
 
-	for _, err := range d.Registry.Repositories(ctx) {
-		switch {
-		case err == nil:
-			// The registry lists its repositories.
-		case !causes.Refuses(err):
-			return d.registryFailed(name, err, fix)
-		case !d.Config.Headquarters():
-			return pass(name, "the registry refuses it; only headquarters needs it")
-		case d.Config.Registry.Repositories == "":
-			// Do not use registryFailed, which could blame the login: the registry has already accepted the
-			// credentials.
-			return Fail(name, d.Explainer.Summarize(err), fix).withError(err)
-		case !d.Publisher.PolledAt().IsZero():
-			// PolledAt is set only while sweeps are the only way in which this agent finds pushes.
-			return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
-				"registry.repositories does not name are never found",
-				"let the registry send notifications, or name all repositories")
-		}
-		break // the first entry is enough
+	err := d.tryListRepositories(ctx)
+	if err == nil {
+		return passed
 	}
-	return pass(name, "repositories are listed, or named in registry.repositories")
+	if !causes.Refuses(err) {
+		return d.registryFailed(name, err, fix)
+	}
+
+	// The registry refuses the list.
+	if !d.Config.Headquarters() {
+		return pass(name, "the registry refuses it; only headquarters needs it")
+	}
+	if d.Config.Registry.Repositories == "" {
+		// Do not use registryFailed, which could blame the login: the registry has already accepted the
+		// credentials.
+		return Fail(name, d.Explainer.Summarize(err), fix).withError(err)
+	}
+	if _, onlySweeps := d.lastPoll(); onlySweeps {
+		return Warn(name, "the registry refuses it and sends no notifications, so pushes to repositories that "+
+			"registry.repositories does not name are never found",
+			"let the registry send notifications, or name all repositories")
+	}
+	return passed
+}
+
+// tryListRepositories requests the registry's list of repositories, and stops at the first entry.
+func (d *Doctor) tryListRepositories(ctx context.Context) error {
+	for _, err := range d.Registry.Repositories(ctx) {
+		return err
+	}
+	return nil
+}
+
+// lastPoll reports whether sweeps, which read the whole registry, are the only way in which this agent finds
+// pushes. If so, it also returns the time of the last sweep.
+func (d *Doctor) lastPoll() (at time.Time, onlySweeps bool) {
+	at = d.Publisher.PolledAt()
+	return at, !at.IsZero()
 }
 
 // checkDeleteTag checks whether the account may delete tags. It deletes the tag of the test image, so it also
@@ -220,8 +236,6 @@ func (d *Doctor) checkDeleteTag(ctx context.Context, tag, fixGrant string) Check
 	case errors.Is(err, registry.ErrUnsupported):
 		return Warn(name, d.Explainer.Summarize(err),
 			"enable deletion in the registry"+until+", and unused content stays").withError(err)
-	case d.Config.Registry.Type == registry.TypeHarbor:
-		fixGrant = asAdministrator + d.Explainer.HarborSetup(false /* updateConfig */)
 	}
 	return d.registryFailed(name, err, fixGrant+until)
 }
@@ -251,8 +265,11 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 
 	// Search again, since somebody may have created them by now.
 	d.Missing.Search(ctx)
-	if len(d.Explainer.Missing.All()) == 0 || d.Explainer.Missing.Has(registry.ScratchRepository) {
+	if len(d.Explainer.Missing.All()) == 0 {
 		return nil
+	}
+	if d.Explainer.Missing.Has(registry.ScratchRepository) {
+		return nil // the test push of CheckRights has failed, and its check lists all that is missing
 	}
 	return []Check{Fail("registry: repositories",
 		"the registry lacks some that this site needs, and the agent can't create them", d.fixMissing("" /* repo */)).
@@ -278,8 +295,7 @@ func (d *Doctor) CheckWebhooks(projectsHaveWebhooks bool) Check {
 			fmt.Sprintf("%s, the last one because %s", phrase.Count(r.Count, "webhook"), r.Why), r.Kind)
 	}
 
-	// PolledAt is set only while sweeps are the only way in which this agent finds pushes.
-	if at := d.Publisher.PolledAt(); !at.IsZero() {
+	if at, onlySweeps := d.lastPoll(); onlySweeps {
 		situation, advice := d.explainNoWebhooks(projectsHaveWebhooks)
 		return pass(name, fmt.Sprintf("%s; sweeps begin every %s, the last at %s%s",
 			situation, d.Config.Sweep.Interval, overview.FormatTime(wording.Timestamp(at)), advice))
@@ -348,19 +364,41 @@ func (d *Doctor) CheckPushes() Check {
 	const name = "pushes"
 	pending := d.Refs.AllUnpublished()
 	if len(pending) == 0 {
-		// PolledAt is the time of the last sweep. It is set only while sweeps are the only way to find pushes.
-		if at := d.Publisher.PolledAt(); !at.IsZero() {
-			polledAt := overview.FormatTime(wording.Timestamp(at))
-			return pass(name, "all that the registry had at "+polledAt+" are published; newer ones are not known")
-		}
-		if !d.hasListedRepositories() {
-			return pass(name, "all known pushes are published; newer ones are not known")
-		}
-		return pass(name, "all known pushes are published")
+		return pass(name, d.describeAllPublished())
 	}
 
 	ids := slices.Sorted(maps.Keys(pending))
-	var texts, fixes []string
+	detail, fixes := d.describePushes(ids, pending)
+	if len(fixes) == 0 {
+		return Warn(name, detail, "wait: the agent tries again by itself")
+	}
+
+	check := Warn(name, detail, strings.Join(fixes, "; "))
+	for _, id := range ids {
+		if t := pending[id].GetTrouble(); needsPerson(t) {
+			check.State = CheckFail
+			check.cause = cmp.Or(check.cause, causes.Exact(t))
+		}
+	}
+	return check
+}
+
+// describeAllPublished says that no known push is unpublished, and whether there may be unknown ones.
+func (d *Doctor) describeAllPublished() string {
+	if at, onlySweeps := d.lastPoll(); onlySweeps {
+		polledAt := overview.FormatTime(wording.Timestamp(at))
+		return "all that the registry had at " + polledAt + " are published; newer ones are not known"
+	}
+	if !d.hasListedRepositories() {
+		return "all known pushes are published; newer ones are not known"
+	}
+	return "all known pushes are published"
+}
+
+// describePushes describes the first few unpublished pushes, and counts the others. ids are the sorted keys of
+// pending. fixes has the distinct fixes of the described pushes.
+func (d *Doctor) describePushes(ids []string, pending map[string]*treev1.PendingRef) (detail string, fixes []string) {
+	var texts []string
 	for _, id := range ids[:min(len(ids), overview.MaxPushesNamed)] {
 		p := proto.CloneOf(pending[id])
 		p.Site = d.Config.Site
@@ -369,23 +407,13 @@ func (d *Doctor) CheckPushes() Check {
 			fixes = append(fixes, fix)
 		}
 	}
+
 	if more := len(ids) - len(texts); more > 0 {
 		texts = append(texts, fmt.Sprintf("%d more", more))
 	}
-
-	// If no push has a fix, no person must act, so only advise to wait.
-	if len(fixes) == 0 {
-		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
-	}
-	check := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
-	for _, id := range ids {
-		// The check fails if a push has a fix, since a person must then act. A push that a pull rule blocks is
-		// an exception: it only waits for its scan or its signature.
-		t := pending[id].GetTrouble()
-		if t.GetMend() != "" && !causes.IsPullRule(t) {
-			check.State = CheckFail
-			check.cause = cmp.Or(check.cause, causes.Exact(t))
-		}
-	}
-	return check
+	return strings.Join(texts, "; "), fixes
 }
+
+// needsPerson reports whether a person must act on the cause that keeps a push from being published. That is so if
+// the cause has a fix. A push that a pull rule blocks is an exception: it only waits for its scan or its signature.
+func needsPerson(t *treev1.Trouble) bool { return t.GetMend() != "" && !causes.IsPullRule(t) }

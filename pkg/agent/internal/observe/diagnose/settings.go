@@ -19,7 +19,8 @@ import (
 func (d *Doctor) Settings() map[string]string {
 	out := commonkeys.Checksums(d.Config)
 
-	// This key is compared only if other members may use this site's registry.
+	// holds.staged decides where a registry keeps the images that are not released yet. So it is compared only if
+	// other members may use this site's registry.
 	if d.Desired.IsStorageShared() {
 		out["holds.staged"] = commonkeys.Checksum(d.Config.Holds.Staged)
 	}
@@ -51,14 +52,14 @@ func compareSettings(resp *adminv1.DoctorResponse, members []*adminv1.DoctorResp
 		sums[m.GetSite()] = m.GetSettings()
 	}
 
-	differing, others := sums.Differences(resp.GetSite())
-	if len(differing) == 0 {
+	differingKeys, otherSites := sums.Differences(resp.GetSite())
+	if len(differingKeys) == 0 {
 		return
 	}
 
-	keys := strings.Join(differing, ", ")
+	keys := strings.Join(differingKeys, ", ")
 	warning := Warn("settings of all members",
-		"it has other values than "+strings.Join(others, ", ")+" in "+keys+
+		"it has other values than "+strings.Join(otherSites, ", ")+" in "+keys+
 			", so the group behaves differently when another member takes over",
 		"set "+keys+" to the same in the configuration of all members of "+resp.GetGroup()+", and restart them")
 	resp.Checks = append(resp.Checks, warning.Message())

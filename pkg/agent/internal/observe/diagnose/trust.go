@@ -24,8 +24,8 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 	if why := d.Node.Withheld(); why != "" {
 		return []Check{Fail("signed records", why, "run fanoutctl doctor at an agent of "+d.Node.Roster().Parent)}
 	}
-	if d.Node.Suspended() && !d.Node.Catalog().Founded() {
-		return nil // this headquarters is waiting for its catalog, so there is nothing to sign
+	if awaitsCatalog := d.Node.Suspended() && !d.Node.Catalog().Founded(); awaitsCatalog {
+		return nil // this headquarters has nothing to sign yet
 	}
 
 	lacksKey := d.Config.Headquarters() && d.Config.Trust.Key == ""
@@ -37,7 +37,7 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 	const name = "signed records"
 	detail := fmt.Sprintf("version %d of the signing keys %s", trust.Version, describeValidity(trust.Ends, now))
-	problems := problem.OfExpiry(notice.SigningKey, trust.Ends, 0, now)
+	problems := problem.OfExpiry(notice.SigningKey, trust.Ends, 0 /* lifetime */, now)
 	expiryCheck := applyProblems(pass(name, detail).withCause(cause.SigningKeyExpires), problems)
 
 	switch {
@@ -50,7 +50,7 @@ func evaluateTrust(trust tree.TrustStatus, lacksKey bool, now time.Time) Check {
 				"the same file everywhere")
 	case lacksKey:
 		return Warn(name, "while this site is the root of headquarters, records are not signed", "set trust.key")
-	case trust.Version == 0:
+	case trust.Version == 0: // no signing keys are known here
 		return Warn(name, "headquarters does not sign its records", "set trust.key at headquarters")
 	}
 	return expiryCheck

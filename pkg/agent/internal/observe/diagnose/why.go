@@ -96,11 +96,11 @@ func (w *Why) Route(view tree.HealthView, group string) []*treev1.GroupHealth {
 			break
 		}
 
-		parent := grouppath.Parent(current)
-		if p := g.GetParent(); p != "" && grouppath.Below(current, p) {
-			parent = p
+		if attachedTo := g.GetParent(); attachedTo != "" && grouppath.Below(current, attachedTo) {
+			current = attachedTo
+		} else {
+			current = grouppath.Parent(current)
 		}
-		current = parent
 	}
 
 	slices.Reverse(out)
@@ -168,20 +168,7 @@ func (w *Why) setLocalState(
 		return status.Verdict{}
 	}
 
-	// Build the report that the site would send now. A report normally has the revision up to which the site has
-	// processed all records. But only this one record matters here. So if the site has applied it, report the
-	// catalog's newest revision. BaseRevision is the last revision of the ref that the site has applied.
-	siteReport := w.Refs.Coverage()
-	stored, err := w.Refs.Stored(ref)
-	isApplied := err == nil && stored.Known && stored.InEpochOf(w.Node.Catalog()).BaseRevision >= record.GetRevision()
-	if isApplied {
-		siteReport = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()}
-	}
-	siteReport.Site = w.Config.Site
-	siteReport.Group = w.Config.Group
-	siteReport.State = string(states.Synced)
-	report := status.Report{Site: siteReport, Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
-
+	report := status.Report{Site: w.reportAbout(ref, record), Pending: w.Refs.NextWork(ref), Answer: answer, TagOnly: true}
 	verdict := w.Overview.Fabric(w.Node.Health(ref)).AtWithReport(report, ref, record)
 	copyVerdict(hop, verdict)
 	switch {
@@ -197,6 +184,31 @@ func (w *Why) setLocalState(
 	return verdict
 }
 
+// reportAbout returns the report that this site would send now, as far as it matters for one record.
+func (w *Why) reportAbout(ref catalog.Ref, record *catalogv1.Record) *treev1.SiteHealth {
+	// A report normally has the revision up to which the site has processed all records. The other records do not
+	// matter here. So if the site has applied this one, report the catalog's newest revision.
+	report := w.Refs.Coverage()
+	if w.hasApplied(ref, record) {
+		report = &treev1.SiteHealth{Revision: w.Node.Catalog().Position().GetRevision()}
+	}
+
+	report.Site = w.Config.Site
+	report.Group = w.Config.Group
+	report.State = string(states.Synced)
+	return report
+}
+
+// hasApplied reports whether this site is known to have applied a ref's record to its registry.
+func (w *Why) hasApplied(ref catalog.Ref, record *catalogv1.Record) bool {
+	stored, err := w.Refs.Stored(ref)
+	if err != nil || !stored.Known {
+		return false
+	}
+	lastApplied := stored.InEpochOf(w.Node.Catalog()).BaseRevision
+	return lastApplied >= record.GetRevision()
+}
+
 // copyVerdict copies the state of a verdict and its explanation into a hop.
 func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	siteRef := verdict.SiteRef()
@@ -204,20 +216,28 @@ func copyVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
 	hop.Digest = siteRef.GetDigest()
 	hop.Trouble = cmp.Or(siteRef.GetTrouble(), verdict.OnDemandReason())
 
-	// Answered means that the registry's answer contradicts the site's report. Listed means that the report
-	// lists the ref as pending.
-	isUnexplainedAnswer := verdict.Cause == status.Answered && hop.Trouble == nil
-	switch {
-	case verdict.Cause == status.Listed:
+	switch verdict.Cause {
+	case status.Listed: // the site's report lists the ref as pending
 		setPending(hop, verdict.Pending)
-	case verdict.Cause == status.NotReceived:
+	case status.NotReceived:
 		hop.Trouble = missingRecordCause(hop.GetGroup())
-	case isUnexplainedAnswer && verdict.State == states.Waiting:
-		hop.Trouble = withoutCause(causes.ReasonField(siteRef))
-	case isUnexplainedAnswer, verdict.Cause == status.Cloned, verdict.Cause == status.Purging:
-		hop.Reason = siteRef.GetReason()
-		hop.ReasonSentence = siteRef.GetReasonSentence()
+	case status.Cloned, status.Purging:
+		copyReason(hop, siteRef)
+	case status.Answered: // the registry's answer contradicts the site's report
+		if hop.Trouble != nil {
+			return // that already explains the state
+		}
+		if verdict.State == states.Waiting {
+			hop.Trouble = withoutCause(causes.ReasonField(siteRef))
+		} else {
+			copyReason(hop, siteRef)
+		}
 	}
+}
+
+func copyReason(hop *adminv1.WhyHop, siteRef *adminv1.SiteRef) {
+	hop.Reason = siteRef.GetReason()
+	hop.ReasonSentence = siteRef.GetReasonSentence()
 }
 
 // compareRegistry asks the registry for a ref that this site should serve, and updates the hop with the
@@ -234,24 +254,7 @@ func (w *Why) compareRegistry(
 		hop.Trouble = w.Explainer.Explain(ref, err)
 		hop.Reason = wording.Error(err)
 	} else {
-		// Digest is the image that the registry should serve, and Shown is the image that it does serve.
-		answer := trust.Receipt{Revision: record.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
-		var refusalCause *treev1.Trouble
-		if refusal != nil && verdict.State == states.Delivered {
-			refusalCause = w.Explainer.Explain(ref, refusal)
-			answer.Shown = ""
-			answer.Refusal = refusalCause.GetSummary()
-			answer.Fix = refusalCause.GetMend()
-		}
-
-		w.setLocalState(hop, ref, record, &answer)
-
-		// A trust.Receipt carries only plain texts, so restore the sentences that can be translated.
-		if refusalCause != nil && causes.IsPullRule(hop.GetTrouble()) {
-			hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refusalCause), causes.Fix(refusalCause))
-		}
-
-		// If the registry does not serve what it should, queue the ref for the reconciler.
+		w.applyRegistryAnswer(hop, ref, record, verdict, served, refusal)
 		differs := served != verdict.Want || refusal != nil
 		if differs && states.Of(hop) != states.Expired {
 			w.Compare(ref)
@@ -261,17 +264,9 @@ func (w *Why) compareRegistry(
 	if states.Of(hop) != states.Delivered {
 		return
 	}
+	w.addReceipt(hop, ref, verdict.Want)
 
-	// Add how the image was delivered, and whether it has a platform that this site can serve.
-	st, err := w.Refs.Stored(ref)
-	if err == nil && st.Receipt != nil && st.Receipt.Digest == verdict.Want {
-		hop.Receipt = &adminv1.Receipt{
-			At:         wording.Timestamp(st.Receipt.At),
-			Bytes:      st.Receipt.Bytes,
-			BytesSaved: st.Receipt.Saved,
-			Sources:    st.Receipt.Sources,
-		}
-	}
+	// A delivered image may still have no platform that this site can serve.
 	if served != "" && served == verdict.Want {
 		hop.Trouble = overview.NoPlatform(w.Config.Site, w.Desired.Platforms, func() (store.Manifest, error) {
 			return w.Content.ReadManifest(ctx, ref.Repository, served)
@@ -279,18 +274,57 @@ func (w *Why) compareRegistry(
 	}
 }
 
+// applyRegistryAnswer computes the hop's state again, now with the answer of the registry. served is the digest
+// that the registry has for the ref. refusal is the error with which it refuses to serve the image, or nil.
+func (w *Why) applyRegistryAnswer(
+	hop *adminv1.WhyHop, ref catalog.Ref, record *catalogv1.Record, verdict status.Verdict, served string, refusal error,
+) {
+	// Digest is the image that the registry should serve, and Shown is the image that it does serve.
+	answer := trust.Receipt{Revision: record.GetRevision(), Digest: verdict.Want, Asked: true, Shown: served}
+	refusesDeliveredImage := refusal != nil && verdict.State == states.Delivered
+	if !refusesDeliveredImage {
+		w.setLocalState(hop, ref, record, &answer)
+		return
+	}
+
+	refusalCause := w.Explainer.Explain(ref, refusal)
+	answer.Shown = ""
+	answer.Refusal = refusalCause.GetSummary()
+	answer.Fix = refusalCause.GetMend()
+	w.setLocalState(hop, ref, record, &answer)
+
+	// A trust.Receipt carries only plain texts, so restore the sentences that can be translated.
+	if refusalCause != nil && causes.IsPullRule(hop.GetTrouble()) {
+		hop.Trouble = causes.New(causes.Exact(hop.GetTrouble()), causes.Summary(refusalCause), causes.Fix(refusalCause))
+	}
+}
+
+// addReceipt adds to a hop when and from where the image with the given digest was delivered, if the site has
+// noted that.
+func (w *Why) addReceipt(hop *adminv1.WhyHop, ref catalog.Ref, digest string) {
+	stored, err := w.Refs.Stored(ref)
+	if err != nil || stored.Receipt == nil || stored.Receipt.Digest != digest {
+		return
+	}
+	hop.Receipt = &adminv1.Receipt{
+		At:         wording.Timestamp(stored.Receipt.At),
+		Bytes:      stored.Receipt.Bytes,
+		BytesSaved: stored.Receipt.Saved,
+		Sources:    stored.Receipt.Sources,
+	}
+}
+
 // addRegistryProblem adds the error of the last regular check of this site's registry to the hop of a ref that
 // has no failed attempt yet. If the registry hangs, an attempt takes half a minute to fail, and the ref has no
 // cause of its own until then.
 func (w *Why) addRegistryProblem(hop *adminv1.WhyHop, ref catalog.Ref) {
-	// Continue only if the ref has no failed attempt, and no cause that still applies.
-	switch {
-	case states.Of(hop) == states.Waiting && hop.GetTrouble() == nil:
-		// The ref is queued, and nothing explains the wait yet.
-	case states.Of(hop) == states.Delivering && hop.GetAttempts() == 0:
-		hop.Trouble = nil // this described what the ref waited for before its delivery began
-	default:
+	isUnexplainedWait := states.Of(hop) == states.Waiting && hop.GetTrouble() == nil
+	isFirstAttempt := states.Of(hop) == states.Delivering && hop.GetAttempts() == 0
+	if !isUnexplainedWait && !isFirstAttempt {
 		return
+	}
+	if isFirstAttempt {
+		hop.Trouble = nil // this described what the ref waited for before its delivery began
 	}
 
 	err := w.Checks.State().Err
@@ -513,28 +547,24 @@ func setReported(
 	hop.State = siteRef.GetState()
 	hop.Since = siteRef.GetSince()
 	hop.Digest = siteRef.GetDigest()
-	hop.Reason = siteRef.GetReason()
-	hop.ReasonSentence = siteRef.GetReasonSentence()
-	// These three causes replace the cause of a pending ref. Any other cause of siteRef is a last resort below.
+	copyReason(hop, siteRef)
+
+	// These three causes replace the cause of a pending ref. Any other cause of siteRef is only a last resort.
 	switch causes.Exact(siteRef.GetTrouble()) {
 	case cause.NoPlatform, cause.Expired, cause.ForeignEpoch:
 		hop.Trouble = siteRef.GetTrouble()
 	}
 
 	if overview.IsSilent(report) {
-		hop.Live = false
-		hop.LastContact = report.GetLastContact()
-		hop.Revision = report.GetRevision()
-		if hop.Away == "" {
-			hop.Away = report.GetReason()
-			hop.SiteAway = true
-			hop.ReportExpected = overview.IsReportExpected(report.GetState(), report.GetLastContact())
-		}
+		markSilent(hop, report)
 	}
 
 	// Add a cause if the hop has none yet, and its state needs an explanation.
+	isSelfExplanatory := states.Of(hop).Is(states.Delivered, states.Delivering, states.Unsubscribed)
+	if hop.GetTrouble() != nil || isSelfExplanatory {
+		return
+	}
 	switch {
-	case hop.GetTrouble() != nil, states.Of(hop).Is(states.Delivered, states.Delivering, states.Unsubscribed):
 	case states.Of(hop) == states.Unknown:
 		hop.Trouble = overview.NoReport(report.GetSite(), hop.GetReportExpected(), causes.Fix(unreachable))
 	case hop.GetAway() != "":
@@ -544,6 +574,20 @@ func setReported(
 	case pending == nil:
 		hop.Trouble = cmp.Or(siteRef.GetTrouble(), withoutCause(causes.ReasonField(siteRef)))
 	}
+}
+
+// markSilent notes in a hop that its site does not answer. report is the site's last report.
+func markSilent(hop *adminv1.WhyHop, report *treev1.SiteHealth) {
+	hop.Live = false
+	hop.LastContact = report.GetLastContact()
+	hop.Revision = report.GetRevision()
+	if hop.Away != "" {
+		return // the whole group does not answer, and the hop already says why
+	}
+
+	hop.Away = report.GetReason()
+	hop.SiteAway = true
+	hop.ReportExpected = overview.IsReportExpected(report.GetState(), report.GetLastContact())
 }
 
 // WhyUnsubscribed explains why a ref is not sent along a route. It names the first group that has no grant for
