@@ -118,24 +118,34 @@ func (b *answerBuilder) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev
 	case states.Held, states.Drifted, states.Accepted:
 		return withReason(b.missingPrefix(), trouble)
 	case states.Failed:
-		// If the site failed to get the content from its source, a blocker at a hop above is the better
-		// explanation.
-		if above := b.findContentBlocker(); above != nil && causes.IsSourceProblem(trouble) {
-			return withReason(b.missingPrefix(), above)
-		}
-		answer := sentence.Colon(b.missingPrefix(), causes.Summary(trouble))
-		return sentence.Join(answer, b.describeAttempts(last)), trouble
+		return b.answerFailed(last)
 	case states.Delivering:
 		return b.answerDelivering(last)
 	}
+	return b.answerWaiting(last)
+}
 
-	// In all other states, the site waits. If it could not be asked now, the reason that it last reported may be
-	// outdated. So prefer to name a silent group above it.
+// answerFailed returns the answer and its cause for a site whose delivery has failed.
+func (b *answerBuilder) answerFailed(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
+	trouble := last.GetTrouble()
+
+	// If the site failed to get the content from its source, a blocker at a hop above is the better explanation.
+	if above := b.findContentBlocker(); above != nil && causes.IsSourceProblem(trouble) {
+		return withReason(b.missingPrefix(), above)
+	}
+	answer := sentence.Colon(b.missingPrefix(), causes.Summary(trouble))
+	return sentence.Join(answer, b.describeAttempts(last)), trouble
+}
+
+// answerWaiting returns the answer and its cause for a site that has the record, and waits to deliver it.
+func (b *answerBuilder) answerWaiting(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trouble) {
+	// If the site could not be asked now, the reason that it last reported may be outdated. So prefer to name a
+	// silent group above it.
 	if above := b.findSilentGroup(); above != nil && !last.GetLive() {
 		return withReason(b.missingPrefix(), above)
 	}
 	reason := cmp.Or(causes.ReasonField(last), causes.Queued())
-	return withReason(b.missingPrefix(), cmp.Or(trouble, withoutCause(reason)))
+	return withReason(b.missingPrefix(), cmp.Or(last.GetTrouble(), withoutCause(reason)))
 }
 
 // withReason appends the summary of a cause to an answer. It returns the new answer and the cause.
@@ -171,6 +181,7 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 	trouble := last.GetTrouble()
 
 	answer := b.describeArrival(last.GetReceipt())
+	hasOtherImage := last.GetDigest() != b.response.GetDigest() // than the record asks for
 
 	// Qualify that statement if the image can't be pulled, could not be checked now, or comes with a reason.
 	switch {
@@ -182,7 +193,7 @@ func (b *answerBuilder) answerDelivered(last *adminv1.WhyHop) (*sentence.Sentenc
 			answer, causes.Summary(trouble)), trouble
 	case isOnlyReported(last):
 		return byLastReport(answer, last), b.unreachableSite(site)
-	case last.GetReason() != "" && last.GetDigest() != b.response.GetDigest():
+	case last.GetReason() != "" && hasOtherImage:
 		return withObjection(answer, causes.ReasonField(last)), nil
 	case last.GetReason() != "":
 		return sentence.New("and", "%s, and %s", answer, causes.ReasonField(last)), nil
@@ -242,12 +253,7 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 		if above := b.findContentBlocker(); above != nil {
 			return sentence.New("nothing-arrives", "%s, but nothing arrives: %s", answer, causes.Summary(above)), above
 		}
-		if step := states.DeltaSteps[blob.GetDeltaStep()].Sentence; step != nil {
-			answer = sentence.Join(answer,
-				sentence.New("blob-waits", "blob %s: %s", digests.Short(blob.GetDigest()), step))
-		} else if blob.GetSource() != "" {
-			answer = sentence.New("blob-requested", "%s, requested from %s", answer, blob.GetSource())
-		}
+		answer = withIdleBlob(answer, blob)
 	}
 
 	// Ahead means that the site gets only the content for now. The reason explains why the tag does not move
@@ -271,15 +277,26 @@ func (b *answerBuilder) answerDelivering(last *adminv1.WhyHop) (*sentence.Senten
 	return answer, nil
 }
 
-// setPurgeAnswer replaces the answer about a deleted tag with the state of its purge, as "fanoutctl where"
-// displays it. verdict is about the site in question. keptBy lists the refs that still have the image.
-//
-// It keeps the existing answer if the purge waits because the tag is still at the site, or because the site
-// does not answer. That answer already explains the wait.
+// withIdleBlob adds to an answer what a blob is waiting for while none of its bytes arrive: a step of its delta
+// transfer, or its source.
+func withIdleBlob(answer *sentence.Sentence, blob *treev1.BlobProgress) *sentence.Sentence {
+	if step := states.DeltaSteps[blob.GetDeltaStep()].Sentence; step != nil {
+		return sentence.Join(answer, sentence.New("blob-waits", "blob %s: %s", digests.Short(blob.GetDigest()), step))
+	}
+	if blob.GetSource() != "" {
+		return sentence.New("blob-requested", "%s, requested from %s", answer, blob.GetSource())
+	}
+	return answer
+}
+
+// setPurgeAnswer replaces the answer about a deleted tag with the state of its purge, which removes the image
+// itself from the registries. verdict is about the site in question. keptBy lists the refs that still have the
+// image.
 func (b *answerBuilder) setPurgeAnswer(verdict status.Verdict, keptBy []string) {
-	isExplained := verdict.Cause != status.Purging || b.lastHop().GetAway() != ""
-	if verdict.Purge == states.PurgeWaits && isExplained {
-		return
+	tagIsStillThere := verdict.Cause != status.Purging
+	siteIsAway := b.lastHop().GetAway() != ""
+	if verdict.Purge == states.PurgeWaits && (tagIsStillThere || siteIsAway) {
+		return // the existing answer already explains why the purge waits
 	}
 
 	resp := b.response
@@ -308,8 +325,7 @@ func (b *answerBuilder) setPurgeAnswer(verdict status.Verdict, keptBy []string) 
 	}
 }
 
-// addUnpublished adds the newest unpublished push of the ref to the answer. The push comes first, since the
-// question is usually about it. A push that only adds referrers, such as signatures, comes last.
+// addUnpublished adds the newest push of the ref that is not published yet to the answer and to the fix.
 func (b *answerBuilder) addUnpublished() {
 	resp := b.response
 	if len(resp.GetUnpublished()) == 0 {
@@ -324,11 +340,13 @@ func (b *answerBuilder) addUnpublished() {
 
 	switch {
 	case pending.GetReferrers():
+		// The push only adds referrers, such as signatures, so it is mentioned last.
 		answer = sentence.New("answer-and-referrers", "%s But %s", answer, push)
 		fix = sentence.Join(fix, causes.Fix(trouble))
 	case pending.GetSite() == resp.GetSite():
 		return // the answer is already about this push
 	default:
+		// The question is usually about the push, so it is mentioned first.
 		answer = sentence.New("push-and-answer", "%s Of what is published: %s", push, answer)
 		fix = sentence.Join(causes.Fix(trouble), fix)
 	}

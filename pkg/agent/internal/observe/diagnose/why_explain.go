@@ -33,68 +33,78 @@ import (
 func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Record) {
 	resp.Digest = catalog.TagDigest(projected)
 	resp.Revision = record.GetRevision()
+	w.refineHops(resp.GetHops(), record)
 
-	// Refine the cause that each hop has reported, with the information that this agent has.
+	ref := catalog.RefOf(record)
+	view := w.Node.Health(ref)
+	builder := answerBuilder{
+		response:        resp,
+		epoch:           w.Node.Catalog().Position().GetEpoch(),
+		deleted:         catalog.Tombstone(record),
+		origin:          projected.GetOrigin(),
+		silentSource:    w.Overview.OnlySite(ref, record),
+		recordProblem:   w.problemDelayingRecords,
+		hasOtherHistory: w.findOtherHistories(view, resp.GetHops()),
+		whyRefused:      func(site string) *treev1.Trouble { return w.whyRefused(view, site) },
+	}
+
+	// Complete the site's own hop and the notes, before the answer is built from them.
+	siteHop := builder.lastHop()
+	var final status.Verdict
+	if record != nil {
+		final = w.applyFinalVerdict(view, siteHop, record, builder.hasOtherHistory[siteHop.GetGroup()])
+	}
+	w.addBudget(resp, record, view.Groups)
+	w.adviseOnWave(siteHop, record, w.Overview.Fabric(view))
+	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.SubscriptionWaits); t != nil {
+		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
+	}
+
+	builder.build()
+	if hasPurge := final.Purge != ""; hasPurge {
+		builder.setPurgeAnswer(final, w.Overview.DescribePurge(record).GetKeptBy())
+	}
+	builder.addUnpublished()
+}
+
+// refineHops improves the cause (Trouble) that each hop has reported, with the information that this agent has.
+// Each step changes only the causes that it is about.
+func (w *Why) refineHops(hops []*adminv1.WhyHop, record *catalogv1.Record) {
 	explainHeld := w.Overview.HeldTags().Explainer(record)
-	for _, h := range resp.GetHops() {
+	for _, h := range hops {
 		h.Want = record.GetRevision()
-		h.Trouble = status.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
+		h.Trouble = status.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble()) // for older agents
 		w.addWave(h, record)
 		h.Trouble = explainHeld(h.GetTrouble())
 		if w.Config.Headquarters() {
 			h.Trouble = causes.FrozenAfterRollback(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}
+}
 
-	view := w.Node.Health(catalog.RefOf(record))
-	builder := answerBuilder{
-		response:        resp,
-		epoch:           w.Node.Catalog().Position().GetEpoch(),
-		deleted:         catalog.Tombstone(record),
-		origin:          projected.GetOrigin(),
-		silentSource:    w.Overview.OnlySite(catalog.RefOf(record), record),
-		recordProblem:   w.problemDelayingRecords,
-		hasOtherHistory: map[string]bool{},
-		whyRefused: func(site string) *treev1.Trouble {
-			// Look for a refusal only if the site is known, and is silent.
-			if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
-				return nil
-			}
-			return w.Overview.ExclusionProblem(site)
-		},
-	}
-
-	// Find the groups whose catalog has another history than this agent's catalog.
-	for _, h := range resp.GetHops() {
+// findOtherHistories reports for the group of each hop whether its catalog has another history than this agent's.
+func (w *Why) findOtherHistories(view tree.HealthView, hops []*adminv1.WhyHop) map[string]bool {
+	hasOtherHistory := map[string]bool{}
+	for _, h := range hops {
 		// A group that has just followed a restore answers with the new epoch, while its last report still has
 		// the old epoch. Such a report is outdated, and does not prove that the group has another history.
 		reported := view.Group(h.GetGroup())
 		isOutdated := h.GetEpoch() != "" && h.GetEpoch() != reported.GetPosition().GetEpoch()
-		builder.hasOtherHistory[h.GetGroup()] = !isOutdated && w.Node.HasOtherHistory(reported)
+		hasOtherHistory[h.GetGroup()] = !isOutdated && w.Node.HasOtherHistory(reported)
 	}
+	return hasOtherHistory
+}
 
-	// Complete the site's own hop and the notes, before the answer is built from them.
-	var final status.Verdict
-	if record != nil {
-		last := builder.lastHop()
-		final = w.applyFinalVerdict(view, last, record, builder.hasOtherHistory[last.GetGroup()])
+// whyRefused returns why the other agents refuse a site. It returns nil unless the site is known, and is silent.
+func (w *Why) whyRefused(view tree.HealthView, site string) *treev1.Trouble {
+	if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
+		return nil
 	}
-	w.addBudget(resp, record, view.Groups)
-	w.adviseOnWave(builder.lastHop(), record, w.Overview.Fabric(view))
-	if t := problem.Condition(overview.FindSite(view, resp.GetSite()), cause.SubscriptionWaits); t != nil {
-		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
-	}
-
-	builder.build()
-	if final.Purge != "" {
-		builder.setPurgeAnswer(final, w.Overview.DescribePurge(record).GetKeptBy())
-	}
-	builder.addUnpublished()
+	return w.Overview.ExclusionProblem(site)
 }
 
 // applyFinalVerdict decides the state of a record at the site in question, and writes it into last, the hop of that
-// site. The verdict combines the hop with the site's latest report. If it only repeats the hop (status.Relayed),
-// the hop stays unchanged.
+// site. The verdict combines the hop with the site's latest report.
 //
 // otherHistory means that the catalog of the site's group has another history than this agent's catalog.
 func (w *Why) applyFinalVerdict(
@@ -102,27 +112,38 @@ func (w *Why) applyFinalVerdict(
 ) status.Verdict {
 	ref := catalog.RefOf(record)
 	fabric := w.Overview.Fabric(view)
+	// Replace the fabric's own test, which knows only the reports, and these may be outdated.
 	fabric.OtherHistory = func(*treev1.GroupHealth) bool { return otherHistory }
-	unreported := &treev1.SiteHealth{Site: last.GetSite(), Group: last.GetGroup()}
-	report := fabric.ReportOf(cmp.Or(overview.FindSite(view, last.GetSite()), unreported), ref)
-	report.Hop = last
-	verdict := fabric.AtWithReport(report, ref, record)
 
-	if verdict.Cause != status.Relayed {
-		stateBefore := states.Of(last)
-		troubleBefore := last.GetTrouble()
-		copyVerdict(last, verdict)
-		switch {
-		case verdict.Purge == states.PurgeWaits && last.GetAway() != "":
-			// The site does not answer, so the problem that it last reported for the purge may be over. Prefer
-			// the hop's earlier cause.
-			last.Trouble = cmp.Or(troubleBefore, last.GetTrouble())
-		case stateBefore == verdict.State:
-			// The state is unchanged, so keep the hop's earlier cause if the verdict has none.
-			last.Trouble = cmp.Or(last.GetTrouble(), troubleBefore)
-		}
+	siteReport := overview.FindSite(view, last.GetSite())
+	if siteReport == nil {
+		siteReport = &treev1.SiteHealth{Site: last.GetSite(), Group: last.GetGroup()}
+	}
+	report := fabric.ReportOf(siteReport, ref)
+	report.Hop = last
+
+	verdict := fabric.AtWithReport(report, ref, record)
+	if onlyRepeatsHop := verdict.Cause == status.Relayed; !onlyRepeatsHop {
+		mergeVerdict(last, verdict)
 	}
 	return verdict
+}
+
+// mergeVerdict copies a verdict into a hop, but keeps the hop's earlier cause where that is the better one.
+func mergeVerdict(hop *adminv1.WhyHop, verdict status.Verdict) {
+	stateBefore := states.Of(hop)
+	troubleBefore := hop.GetTrouble()
+	copyVerdict(hop, verdict)
+
+	switch {
+	case verdict.Purge == states.PurgeWaits && hop.GetAway() != "":
+		// The site does not answer, so the problem that it last reported for the purge may be over. Prefer
+		// the hop's earlier cause.
+		hop.Trouble = cmp.Or(troubleBefore, hop.GetTrouble())
+	case stateBefore == verdict.State:
+		// The state is unchanged, so keep the hop's earlier cause if the verdict has none.
+		hop.Trouble = cmp.Or(hop.GetTrouble(), troubleBefore)
+	}
 }
 
 // addWave adds details to a hop whose group waits for its wave of a rollout: which wave that is, and what the
@@ -148,27 +169,33 @@ func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
 	}
 
 	for _, g := range storedRollout.GetGroups() {
-		if g.GetGroup() != hop.GetGroup() || int(g.GetWave()) >= len(storedRollout.GetWaves()) {
-			continue
+		wave := int(g.GetWave())
+		if g.GetGroup() == hop.GetGroup() && wave < len(storedRollout.GetWaves()) {
+			why := w.describeWaveWait(storedRollout, id, wave)
+			hop.Trouble = causes.New(cause.HeldByWave, causes.Staged(why), causes.Fix(hop.GetTrouble()))
 		}
-
-		waves := storedRollout.GetWaves()
-		currentWave := waves[min(int(storedRollout.GetWave()), len(waves)-1)]
-		why := sentence.New("waits-for-wave", "it waits for wave %s of rollout %s, which is %s",
-			strconv.Quote(waves[g.GetWave()].GetName()), id, sentence.State(storedRollout.GetPhase()))
-		if currentWave.GetPhase() != "" {
-			why = sentence.Colon(why, sentence.New("wave-phase", "wave %s is %s",
-				strconv.Quote(currentWave.GetName()), sentence.State(currentWave.GetPhase())))
-		}
-		if currentWave.GetPhase() == catalog.WaveAwaitingWindow {
-			why = sentence.Colon(why, describeWindow(storedRollout, w.Env.Now()))
-		}
-		if reason := strings.TrimSpace(currentWave.GetReason()); reason != "" {
-			why = sentence.New("comma", "%s, %s", why, sentence.Stored(reason, currentWave.GetWhy()))
-		}
-
-		hop.Trouble = causes.New(cause.HeldByWave, causes.Staged(why), causes.Fix(hop.GetTrouble()))
 	}
+}
+
+// describeWaveWait says that a group waits for the wave with the given index of the rollout r, whose ID is id. It
+// adds what the current wave is doing.
+func (w *Why) describeWaveWait(r *catalogv1.Rollout, id string, awaitedWave int) *sentence.Sentence {
+	waves := r.GetWaves()
+	why := sentence.New("waits-for-wave", "it waits for wave %s of rollout %s, which is %s",
+		strconv.Quote(waves[awaitedWave].GetName()), id, sentence.State(r.GetPhase()))
+
+	current := waves[min(int(r.GetWave()), len(waves)-1)]
+	if current.GetPhase() != "" {
+		why = sentence.Colon(why, sentence.New("wave-phase", "wave %s is %s",
+			strconv.Quote(current.GetName()), sentence.State(current.GetPhase())))
+	}
+	if current.GetPhase() == catalog.WaveAwaitingWindow {
+		why = sentence.Colon(why, describeWindow(r, w.Env.Now()))
+	}
+	if reason := strings.TrimSpace(current.GetReason()); reason != "" {
+		why = sentence.New("comma", "%s, %s", why, sentence.Stored(reason, current.GetWhy()))
+	}
+	return why
 }
 
 // waitsForWave reports whether a hop's group waits for its wave in a rollout of the record.

@@ -168,29 +168,45 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 	j.notePrehistories(tree, now)
 	j.visibility.update(tree, problems, now)
 
-	// Begin or continue an episode for each problem that exists.
+	begun := j.notePresent(problems, now)
+	ended := j.noteAbsent(now)
+	j.updatedAt = now
+	return append(begun, ended...)
+}
+
+// notePresent begins or continues an episode for each problem that exists, and fills j.present. It returns the
+// episodes that have begun.
+func (j *journal) notePresent(problems []problem.Problem, now time.Time) (begun []*episode) {
 	j.present = map[string]problem.Problem{}
 	for _, p := range problems {
 		e := j.newEpisode(p)
 		// An outage is recorded even if maxOffline allows it, which lowers its severity to advice.
 		worthRecording := p.Severity != problem.Advice || isOutage(e)
-		if !worthRecording || !j.visibility.isCredible(e) || j.isPresent(e.GetProblem()) {
+		if !worthRecording || !j.visibility.isCredible(e) {
 			continue
+		}
+		if j.isPresent(e.GetProblem()) {
+			continue // an earlier problem of the list shares this episode
 		}
 
 		j.present[e.GetProblem()] = p
-		began := j.observe(e, j.startOf(p, e, now), now)
-		if began {
-			changed = append(changed, e)
+		if began := j.observe(e, j.startOf(p, e, now), now); began {
+			begun = append(begun, e)
 		}
 	}
+	return begun
+}
 
-	// End or forget the problems that are not in the list any more.
+// noteAbsent ends or forgets the problems that are not in the list any more. It returns the recorded episodes that
+// have ended.
+func (j *journal) noteAbsent(now time.Time) (ended []*episode) {
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
+		if j.isPresent(id) {
+			continue
+		}
+
 		tracked := j.recent[id]
 		switch {
-		case j.isPresent(id):
-			// The problem still exists.
 		case tracked.isOver(now):
 			delete(j.recent, id)
 		case tracked.episode.GetEnd() != nil:
@@ -200,7 +216,7 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 			if j.visibility.wouldBeListed(tracked.episode) {
 				tracked.episode = withEnd(tracked.episode, now)
 				j.put(tracked.episode)
-				changed = append(changed, tracked.episode)
+				ended = append(ended, tracked.episode)
 			}
 		case j.echoesOutage(tracked.episode):
 			// Forget the problem, so that it does not count as an occurrence.
@@ -210,9 +226,7 @@ func (j *journal) update(tree *adminv1.TreeResponse, problems []problem.Problem,
 			tracked.episode = withEnd(tracked.episode, now)
 		}
 	}
-
-	j.updatedAt = now
-	return changed
+	return ended
 }
 
 // isPresent reports whether the last call of update found the problem with the given ID.
@@ -275,76 +289,84 @@ func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Tim
 	return later(start, s.hiddenAt)
 }
 
-// observe notes that a problem exists now. e is a fresh result of newEpisode for the problem. If the problem has
-// an earlier episode that is not over, observe copies that episode's history into e. start is used only if the
-// problem is new or has returned.
-//
-// began is true if this call has recorded the beginning of an occurrence.
+// observe notes that a problem exists now, and reports whether it has recorded the beginning of an occurrence. e
+// is a fresh result of newEpisode, which observe completes. start is used only if the problem is new or has
+// returned.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	tracked := j.recent[e.GetProblem()]
 	if tracked == nil || tracked.isOver(start) {
 		tracked = &trackedProblem{}
 		j.recent[e.GetProblem()] = tracked
 	}
-
-	// Carry over the history of the earlier episode. old is nil if there is none.
 	old := tracked.episode
+	copyHistory(e, old)
+
+	switch {
+	case old == nil: // the problem is new
+		e.Count = 1
+		e.Start = timestamppb.New(start)
+		e.LastStart = timestamppb.New(start)
+		// An outage has existed since its subject fell silent, so that time counts toward notableAfter.
+		if s := j.visibility.subjects[subjectOf(e)]; isOutage(e) && s.isSilent {
+			tracked.observedFor = now.Sub(s.since)
+		}
+	case old.GetEnd() != nil: // the problem has returned after a pause
+		pauseStart := old.GetEnd().AsTime()
+		pauseEnd := later(start, pauseStart)
+		e.Count++
+		e.LastStart = timestamppb.New(pauseEnd)
+		e.PauseSeconds += pauseEnd.Sub(pauseStart).Seconds()
+	case !isRecorded(old): // the problem continues, and is not recorded yet
+		tracked.observedFor += max(0, now.Sub(j.updatedAt))
+	default: // the problem continues, and is recorded
+		j.rewriteIfWorse(tracked, e)
+		return false
+	}
+
+	tracked.episode = e
+	if !j.shouldRecord(tracked) {
+		return false
+	}
+	j.put(e)
+	return true
+}
+
+// copyHistory copies into e what the problem's earlier episode has accumulated. old is nil if there is none.
+func copyHistory(e, old *episode) {
 	e.Number = old.GetNumber()
 	e.Count = old.GetCount()
 	e.PauseSeconds = old.GetPauseSeconds()
 	e.Start = old.GetStart()
 	e.LastStart = old.GetLastStart()
 	e.Notified = old.GetNotified()
+
 	affected := slices.Concat(old.GetAffected(), e.GetAffected())
-	e.Affected = slices.Compact(slices.Sorted(slices.Values(affected)))
+	slices.Sort(affected)
+	e.Affected = slices.Compact(affected)
+}
 
-	switch {
-	case old == nil:
-		// The problem is new.
-		e.Count = 1
-		e.Start = timestamppb.New(start)
-		e.LastStart = timestamppb.New(start)
-
-		// An outage has existed since its subject fell silent, so that time counts toward notableAfter.
-		if s := j.visibility.subjects[subjectOf(e)]; isOutage(e) && s.isSilent {
-			tracked.observedFor = now.Sub(s.since)
-		}
-	case old.GetEnd() != nil:
-		// The problem has returned after a pause.
-		start = later(start, old.GetEnd().AsTime())
-		e.Count = e.GetCount() + 1
-		e.LastStart = timestamppb.New(start)
-		e.PauseSeconds += start.Sub(old.GetEnd().AsTime()).Seconds()
-	case !isRecorded(old):
-		// The problem continues, and is not recorded yet.
-		tracked.observedFor += max(0, now.Sub(j.updatedAt))
-	default:
-		// The problem continues, and is recorded. Write the episode again only if the problem has become an
-		// error, or its list Affected has grown. A changed text is no reason, since the texts change all the
-		// time.
-		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
-		if escalated {
-			// People were notified that something will fail. Now that it does, they are notified again.
-			e.Notified = false
-		}
-		if escalated || len(e.GetAffected()) > len(old.GetAffected()) {
-			tracked.episode = e
-			j.put(e)
-		}
-		return false
+// rewriteIfWorse replaces the recorded episode of a problem with e if the problem has become an error, or its list
+// Affected has grown. A changed text is no reason, since the texts change all the time.
+func (j *journal) rewriteIfWorse(tracked *trackedProblem, e *episode) {
+	old := tracked.episode
+	escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(problem.Error)
+	if escalated {
+		// People were notified that something will fail. Now that it does, they are notified again.
+		e.Notified = false
 	}
-
-	// Record the occurrence. An episode without a number must first be notable, and the journal must have room
-	// for it.
-	tracked.episode = e
-	isNotable := tracked.observedFor >= notableAfter || e.GetCount() >= notableCount
-	if !isRecorded(e) {
-		if !isNotable || j.isFull() {
-			return false
-		}
+	if escalated || len(e.GetAffected()) > len(old.GetAffected()) {
+		tracked.episode = e
+		j.put(e)
 	}
-	j.put(e)
-	return true
+}
+
+// shouldRecord reports whether the current occurrence of a problem goes into the journal.
+func (j *journal) shouldRecord(tracked *trackedProblem) bool {
+	if isRecorded(tracked.episode) {
+		return true // it continues an episode that is there already
+	}
+	isNotable := tracked.observedFor >= notableAfter || tracked.episode.GetCount() >= notableCount
+	return isNotable && !j.isFull()
 }
 
 // hasPendingDecisions reports whether a problem may soon be recorded or ended only because time passes,
