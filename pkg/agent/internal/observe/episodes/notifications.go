@@ -36,32 +36,45 @@ var endDelays = []time.Duration{time.Minute, 5 * time.Minute, 30 * time.Minute}
 // takeNotifications returns the notifications that are due, and marks them as sent. isWanted reports whether
 // any target accepts a notification. A problem that no target accepts stays due, in case a target is added
 // later.
-func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem) bool) (due []notify.Problem) {
+func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem) bool) []notify.Problem {
 	notified := j.notifiedProblems()
+	ends := j.takeEnds(notified, now)
+	beginnings := j.takeBeginnings(notified, now, isWanted)
+	return append(ends, beginnings...)
+}
 
-	// Report the end of each notified problem that has stayed away.
+// takeEnds returns a notification for each notified problem that has stayed away, and removes its mark.
+func (j *journal) takeEnds(notified map[string][]*episode, now time.Time) (due []notify.Problem) {
 	for _, id := range slices.Sorted(maps.Keys(notified)) {
 		history := notified[id]
 		if j.isPresent(id) || !hasStayedAway(history, now) {
 			continue
 		}
 
-		// Report the episodes from the marked one onward. notifiedProblems returns only histories that contain
-		// a marked episode.
-		sinceNotified := history[slices.IndexFunc(history, (*episode).GetNotified):]
-		due = append(due, notificationOf(sinceNotified...))
-		j.setNotified(sinceNotified[0], false /* notified */)
+		// The notification covers the episodes from the marked one onward. Each of these histories has one.
+		marked := slices.IndexFunc(history, func(e *episode) bool { return e.GetNotified() })
+		due = append(due, notificationOf(history[marked:]...))
+		j.setNotified(history[marked], false /* notified */)
 	}
+	return due
+}
 
-	// Report each recorded problem that has lasted, unless people were already notified of it.
+// takeBeginnings returns a notification for each recorded problem that has lasted, and marks its episode. It skips
+// the problems of which people were already notified, and those that are only advice.
+func (j *journal) takeBeginnings(
+	notified map[string][]*episode, now time.Time, isWanted func(notify.Problem) bool,
+) (due []notify.Problem) {
 	for _, id := range slices.Sorted(maps.Keys(j.present)) {
 		e := j.recent[id].episode
 		p := j.present[id]
-		isDue := notified[id] == nil && isRecorded(e) && hasLasted(e, now)
-		if !isDue || p.Severity == problem.Advice {
+		if notified[id] != nil || p.Severity == problem.Advice {
+			continue
+		}
+		if !isRecorded(e) || !hasLasted(e, now) {
 			continue
 		}
 
+		// The episode has the problem as it was when it was recorded, so take the current details from the list.
 		notification := notificationOf(e)
 		notification.Summary = p.Summary.GetText()
 		notification.Fix = p.Fix.GetText()
@@ -80,23 +93,23 @@ func (j *journal) takeNotifications(now time.Time, isWanted func(notify.Problem)
 // notifiedProblems returns the problems whose beginning was reported, but whose end was not. It maps the ID of
 // each problem to all of its episodes, the oldest first.
 func (j *journal) notifiedProblems() map[string][]*episode {
-	// First find the problems that have a marked episode. Then collect all episodes of these problems.
-	problems := map[string][]*episode{}
+	hasMark := map[string]bool{}
 	for _, e := range j.episodes {
 		if e.GetNotified() {
-			problems[e.GetProblem()] = nil
+			hasMark[e.GetProblem()] = true
 		}
 	}
-	if len(problems) == 0 {
+	if len(hasMark) == 0 {
 		return nil
 	}
 
+	histories := map[string][]*episode{}
 	for _, e := range j.all() {
-		if history, found := problems[e.GetProblem()]; found {
-			problems[e.GetProblem()] = append(history, e)
+		if id := e.GetProblem(); hasMark[id] {
+			histories[id] = append(histories[id], e)
 		}
 	}
-	return problems
+	return histories
 }
 
 // hasLasted reports whether a problem that exists now has existed for notifyAfter. Normally only its latest
@@ -145,6 +158,8 @@ func (j *journal) setNotified(old *episode, notified bool) {
 	e := proto.CloneOf(old)
 	e.Notified = notified
 	j.put(e)
+
+	// j.recent points to the problem's latest episode. If that is the one that was replaced, it needs the copy, too.
 	if t := j.recent[e.GetProblem()]; t != nil && t.episode.GetNumber() == e.GetNumber() {
 		t.episode = e
 	}

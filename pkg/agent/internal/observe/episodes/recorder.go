@@ -84,12 +84,12 @@ func (r *Recorder) Run(ctx context.Context) {
 	defer stop()
 
 	r.leaderSeenAt = r.RanUntil
-	var term uint64
+	var announcedTerm uint64
 	for {
 		// RootContext succeeds only at the leader. The context ends with the leadership.
 		if leaderCtx, ok := r.Node.RootContext(ctx); ok {
-			if currentTerm := r.Node.Term(); currentTerm != term {
-				term = currentTerm
+			if term := r.Node.Term(); term != announcedTerm {
+				announcedTerm = term
 				r.Events.Normal("Elected", noRef,
 					fmt.Sprintf("%s is the root of %s, in term %d", r.Config.Site, r.Config.Group, term))
 			}
@@ -126,27 +126,44 @@ func (r *Recorder) lead(ctx context.Context) {
 	var pause time.Duration // 0 at first, so that the first round begins at once
 	for wait.Sleep(ctx, pause) {
 		now := r.now()
-		if !r.leaderSeenAt.IsZero() && now.Sub(r.leaderSeenAt) > minGap {
-			j.noteGap(r.leaderSeenAt, now)
-		}
-		r.leaderSeenAt = now
+		r.noteLeading(j, now)
 
-		hasNewInput := tryReceive(reported) || snap != r.Node.Catalog()
-		if hasNewInput || j.hasPendingDecisions() || time.Since(updatedAt) >= idleInterval {
+		hasNewReport := tryReceive(reported)
+		hasNewCatalog := snap != r.Node.Catalog() // each change makes a new snapshot
+		if hasNewReport || hasNewCatalog || j.hasPendingDecisions() || time.Since(updatedAt) >= idleInterval {
 			snap = r.Node.Catalog()
 			updatedAt = time.Now()
 			numGroups := r.updateJournal(j, now)
 			pause = updateInterval + time.Duration(numGroups)*pausePerGroup
 		}
 
-		// Changes of flapping problems are saved only now and then. The mark of a notification is saved at once.
-		isSaveDue := !j.hasOnlyFlappingChanges() || r.notifiedAt.After(savedAt) ||
-			time.Since(savedAt) >= flappingSaveInterval
-		if len(j.unsaved) > 0 && isSaveDue && r.canSave() {
+		if r.isSaveDue(j, savedAt) && r.canSave() {
 			savedAt = time.Now()
 			r.save(ctx, j)
 		}
 	}
+}
+
+// noteLeading notes that the group has a leader now. If it had none for more than minGap, it records that gap.
+func (r *Recorder) noteLeading(j *journal, now time.Time) {
+	if !r.leaderSeenAt.IsZero() && now.Sub(r.leaderSeenAt) > minGap {
+		j.noteGap(r.leaderSeenAt, now)
+	}
+	r.leaderSeenAt = now
+}
+
+// isSaveDue reports whether the journal has changes that should be saved now. savedAt is the time of the last save.
+func (r *Recorder) isSaveDue(j *journal, savedAt time.Time) bool {
+	if len(j.unsaved) == 0 {
+		return false
+	}
+	if r.notifiedAt.After(savedAt) {
+		return true // the episodes mark what was notified, so that the next leader does not repeat it
+	}
+	if j.hasOnlyFlappingChanges() {
+		return time.Since(savedAt) >= flappingSaveInterval
+	}
+	return true
 }
 
 // tryReceive reports whether a value could be received from c without blocking.
@@ -252,12 +269,10 @@ func (r *Recorder) save(ctx context.Context, j *journal) {
 // newestEpisodes returns the episodes of the leader's journal, which is ahead of the catalog. At any other member, it
 // returns those of the catalog.
 func (r *Recorder) newestEpisodes() []*episode {
-	inJournal := r.current.Load()
-	inCatalog := r.Node.Catalog().Episodes()
-	if inJournal != nil {
+	if inJournal := r.current.Load(); inJournal != nil {
 		return *inJournal
 	}
-	return inCatalog
+	return r.Node.Catalog().Episodes()
 }
 
 // Since returns the episodes that still last, or that ended at or after the given time, ordered by their
@@ -269,7 +284,7 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 		Since:              timestamppb.New(since),
 		AsOf:               timestamppb.New(now),
 		Site:               r.Config.Site,
-		Volatile:           r.Node.IsRoot() && !r.canSave(),
+		Volatile:           r.Node.IsRoot() && !r.canSave(), // new episodes are only in the leader's memory
 		GroupRecordedSince: map[string]*timestamppb.Timestamp{},
 	}
 

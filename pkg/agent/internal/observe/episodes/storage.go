@@ -32,7 +32,8 @@ func (j *journal) put(e *episode) {
 	}
 
 	n := e.GetNumber()
-	j.sizeBytes += proto.Size(e) - proto.Size(j.episodes[n])
+	replaced := j.episodes[n] // nil, with the size 0, if the episode is new
+	j.sizeBytes += proto.Size(e) - proto.Size(replaced)
 	j.episodes[n] = e
 	j.unsaved[n] = true
 	j.lastNumber = max(j.lastNumber, n)
@@ -55,30 +56,42 @@ func (j *journal) all() (list []*episode) {
 	return list
 }
 
-// trim drops the episodes that ended more than Kept ago. While the journal is still larger than trimBytes, it
-// drops the oldest ended episode of the group that has the most of them.
+// trim drops the episodes that ended more than Kept ago, and further ones if the journal is still too large.
 func (j *journal) trim(now time.Time) {
-	byGroup := map[string][]*episode{}
+	droppable := map[string][]*episode{}
 	for _, e := range j.all() {
 		switch {
-		case e.GetEnd() == nil || isPrehistory(e) || e.GetNotified():
-			// Never drop an episode that still lasts, that marks when a group was first seen, or whose end
-			// must still be reported.
+		case mustKeep(e):
+			continue
 		case now.Sub(e.GetEnd().AsTime()) > Kept:
 			j.drop(e)
 		default:
-			byGroup[e.GetGroup()] = append(byGroup[e.GetGroup()], e)
+			droppable[e.GetGroup()] = append(droppable[e.GetGroup()], e)
 		}
 	}
+	j.shrink(droppable)
+}
 
-	groups := slices.Sorted(maps.Keys(byGroup))
-	for j.sizeBytes > trimBytes && len(groups) > 0 {
-		largest := slices.MaxFunc(groups, func(a, b string) int { return len(byGroup[a]) - len(byGroup[b]) })
-		if len(byGroup[largest]) == 0 {
-			return
+// mustKeep reports whether an episode may never be dropped: it still lasts, it marks when a group was first seen
+// (its prehistory), or people were notified of it and must still be told of its end.
+func mustKeep(e *episode) bool { return e.GetEnd() == nil || isPrehistory(e) || e.GetNotified() }
+
+// shrink drops episodes until the journal fits into trimBytes. droppable has the candidates of each group, the
+// oldest first. It always takes from the group that has the most, so that one group with many problems does not
+// displace the history of the others.
+func (j *journal) shrink(droppable map[string][]*episode) {
+	groups := slices.Sorted(maps.Keys(droppable))
+	if len(groups) == 0 {
+		return
+	}
+
+	for j.sizeBytes > trimBytes {
+		largest := slices.MaxFunc(groups, func(a, b string) int { return len(droppable[a]) - len(droppable[b]) })
+		if len(droppable[largest]) == 0 {
+			return // nothing is left to drop
 		}
-		j.drop(byGroup[largest][0])
-		byGroup[largest] = byGroup[largest][1:]
+		j.drop(droppable[largest][0])
+		droppable[largest] = droppable[largest][1:]
 	}
 }
 

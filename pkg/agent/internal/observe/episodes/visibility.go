@@ -4,8 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/domain/problem"
@@ -54,50 +52,82 @@ type visibility struct {
 	subjects map[subject]contact
 }
 
+// sighting is what the current tree says about one subject.
+type sighting struct {
+	subject     subject
+	isSilent    bool
+	lastContact time.Time
+	// isBehindOutage is true if a group above the subject is down.
+	isBehindOutage bool
+	// report is the last report of a site. It is nil for a group.
+	report *adminv1.TreeMember
+}
+
 // update notes which groups and sites of the tree answer now.
 func (v *visibility) update(tree *adminv1.TreeResponse, problems []problem.Problem, now time.Time) {
 	outages := problem.Outages(problems)
 	next := make(map[subject]contact, len(v.subjects))
-
-	// note computes the new contact of one subject from its previous contact.
-	note := func(key subject, silent bool, report *adminv1.TreeMember, lastContact *timestamppb.Timestamp) {
-		c, known := v.subjects[key]
-		clockWentBack := now.Before(later(c.since, c.hiddenAt))
-		if !known || c.isSilent != silent || clockWentBack {
-			c = contact{isSilent: silent, since: now}
-		}
-
-		_, behindOutage := outages[key.group]
-		switch {
-		case !silent:
-			// A subject that answers is not hidden.
-		case behindOutage:
-			c.hiddenAt = now
-		case v.isSinceLastUpdate(lastContact.AsTime(), now):
-			// The subject connected and fell silent again between two updates, so it had a way to report.
-			c.hiddenAt = time.Time{}
-		case !known && key.group != v.ownGroup:
-			// The subject may not have had the time yet to connect to this leader.
-			c.hiddenAt = now
-		}
-
-		c.report = report
-		next[key] = c
-	}
-
-	// A group is silent if neither the group nor any of its members answers.
 	for _, g := range tree.Groups {
-		allSilent := !g.Answers
-		for _, m := range g.Members {
-			silent := states.Site(m.State).IsSilent()
-			allSilent = allSilent && silent
-			note(subject{g.Group, m.Site}, silent, m, m.LastContact)
+		_, isBehindOutage := outages[g.Group]
+		for _, s := range sightingsOf(g, isBehindOutage) {
+			next[s.subject] = v.nextContact(s, now)
 		}
-		note(subject{group: g.Group}, allSilent, nil /* report */, g.LastContact)
 	}
 
 	v.updatedAt = now
 	v.subjects = next
+}
+
+// sightingsOf returns a sighting for each member of a group, and one for the group itself.
+func sightingsOf(g *adminv1.TreeGroup, isBehindOutage bool) []sighting {
+	sightings := make([]sighting, 0, len(g.Members)+1)
+	anyMemberAnswers := false
+	for _, m := range g.Members {
+		isSilent := states.Site(m.State).IsSilent()
+		if !isSilent {
+			anyMemberAnswers = true
+		}
+		sightings = append(sightings, sighting{
+			subject:        subject{g.Group, m.Site},
+			isSilent:       isSilent,
+			lastContact:    m.LastContact.AsTime(),
+			isBehindOutage: isBehindOutage,
+			report:         m,
+		})
+	}
+
+	return append(sightings, sighting{
+		subject:        subject{group: g.Group},
+		isSilent:       !g.Answers && !anyMemberAnswers,
+		lastContact:    g.LastContact.AsTime(),
+		isBehindOutage: isBehindOutage,
+	})
+}
+
+// nextContact returns the contact with a subject that follows from its previous contact and a new sighting.
+func (v *visibility) nextContact(s sighting, now time.Time) contact {
+	c, known := v.subjects[s.subject]
+	clockWentBack := now.Before(later(c.since, c.hiddenAt))
+	if !known || c.isSilent != s.isSilent || clockWentBack {
+		c = contact{isSilent: s.isSilent, since: now}
+	}
+	c.report = s.report
+	if !s.isSilent {
+		return c
+	}
+
+	// The subject is silent. Find out whether it had a way to report.
+	switch {
+	case s.isBehindOutage:
+		c.hiddenAt = now
+	case v.isSinceLastUpdate(s.lastContact, now):
+		// It had one: it connected and fell silent again between two updates.
+		c.hiddenAt = time.Time{}
+	case !known && s.subject.group != v.ownGroup:
+		// It may not have had the time yet to connect to this leader.
+		c.hiddenAt = now
+	}
+	return c
 }
 
 // isSinceLastUpdate reports whether t is between the previous update and now.
@@ -109,9 +139,13 @@ func (v *visibility) isSinceLastUpdate(t, now time.Time) bool {
 // yet. An outage is credible once its subject has had reconnectTime in which it could have reported.
 func (v *visibility) isCredible(e *episode) bool {
 	if e.GetCause() == cause.Unheard {
-		return false
+		return false // the subject's first report has not arrived yet
 	}
-	return !isOutage(e) || v.updatedAt.Sub(v.subjects[subjectOf(e)].hiddenAt) >= reconnectTime
+	if !isOutage(e) {
+		return true
+	}
+	hiddenAt := v.subjects[subjectOf(e)].hiddenAt
+	return v.updatedAt.Sub(hiddenAt) >= reconnectTime
 }
 
 // wouldBeListed reports whether the problem of an episode would be in the list if it still existed. Only then
@@ -144,12 +178,11 @@ func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 
 	switch {
 	case e.GetCause() == string(states.Behind):
-		// A site that is still behind may be missing from the list in two cases. Either an error state has
-		// replaced the state "behind". Or the site's report still has the problem, but the list leaves it out
-		// because the group has a problem of its own.
-		replacedByError := hasError && member.GetLag() > 0
-		omittedForGroup := member != nil && reportsCause(member, e.GetCause())
-		return replacedByError || omittedForGroup
+		if hasError && member.GetLag() > 0 {
+			return true // the error state has replaced the state "behind"
+		}
+		// If the report still has the problem, the list has left it out because the group has a problem of its own.
+		return member != nil && reportsCause(member, e.GetCause())
 	case member.GetAllTroubles():
 		return false // the site reports all of its conditions
 	case e.GetState() == "":
@@ -160,7 +193,7 @@ func mayBeUnlisted(member *adminv1.TreeMember, e *episode) bool {
 		// The state "syncing" can replace these two conditions.
 		return e.GetCause() == cause.Drift || e.GetCause() == cause.NewerThanBackup
 	}
-	return hasError
+	return hasError // an error state can replace any other state
 }
 
 // reportsCause reports whether a site's report, taken alone, leads to a problem with the given cause.
@@ -172,10 +205,13 @@ func reportsCause(member *adminv1.TreeMember, wanted string) bool {
 // hasChangedLately reports whether the contact with any subject has changed so recently that isCredible or
 // wouldBeListed may change their results without a new report. It is also true before the first update.
 func (v *visibility) hasChangedLately() bool {
+	if v.subjects == nil {
+		return true
+	}
 	for _, c := range v.subjects {
 		if v.updatedAt.Sub(later(c.since, c.hiddenAt)) < reconnectTime {
 			return true
 		}
 	}
-	return v.subjects == nil
+	return false
 }

@@ -30,8 +30,8 @@ func (o *Overview) Facts(tree *adminv1.TreeResponse) problem.Facts {
 	facts := problem.Facts{Tree: tree}
 	snap := o.Node.Catalog()
 
-	// Add nothing below headquarters, or while the group has no leader (NoRoot is then set).
-	if !o.Config.Headquarters() || tree.GetNoRoot() != "" {
+	hasLeader := tree.GetNoRoot() == ""
+	if !o.Config.Headquarters() || !hasLeader {
 		return facts
 	}
 
@@ -77,25 +77,28 @@ func (o *Overview) ProblemsForDoctor() []problem.Problem {
 	if i < 0 {
 		return nil
 	}
+	ownGroup := tree.Groups[i]
+	o.reduceToThisSite(ownGroup) // this changes the tree
 
-	// Reduce this site's group to this site, and clear the group's own state. Other checks of doctor probe the
-	// group as a whole.
-	own := tree.Groups[i]
-	own.Members = slices.DeleteFunc(own.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
-	own.State = string(states.Synced)
-	own.Troubles = nil
-	for _, m := range own.Members {
-		// This agent is running, so treat it as synced. The tree lists it as silent only if it has just
-		// started.
+	if isLeader := ownGroup.Root == o.Config.Site; isLeader {
+		return o.ProblemsIn(tree)
+	}
+	tree.Groups = []*adminv1.TreeGroup{ownGroup}
+	return problem.List(problem.Facts{Tree: tree})
+}
+
+// reduceToThisSite removes from this site's group all that would cause a problem that is not this site's own.
+func (o *Overview) reduceToThisSite(g *adminv1.TreeGroup) {
+	g.Members = slices.DeleteFunc(g.Members, func(m *adminv1.TreeMember) bool { return m.Site != o.Config.Site })
+
+	// Other checks of doctor probe the group as a whole.
+	g.State = string(states.Synced)
+	g.Troubles = nil
+
+	// This agent is running, so treat it as synced. The tree lists it as silent only if it has just started.
+	for _, m := range g.Members {
 		if states.Site(m.State).IsSilent() {
 			m.State = string(states.Synced)
 		}
 	}
-
-	isLeader := own.Root == o.Config.Site
-	if isLeader {
-		return o.ProblemsIn(tree)
-	}
-	tree.Groups = []*adminv1.TreeGroup{own}
-	return problem.List(problem.Facts{Tree: tree})
 }

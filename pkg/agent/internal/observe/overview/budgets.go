@@ -26,26 +26,34 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	linkOf := func(group string) status.Link { return links[group] }
 
 	for _, g := range groups {
-		var routeLimits budgets.Route // stays empty unless a member that answers lacks content
-		for _, m := range g.GetMembers() {
-			if m.GetBytesLeft() == 0 || states.OfSite(m).IsSilent() {
-				continue
-			}
-
-			// The estimate is for content that is not urgent, so all budgets apply.
-			var route []status.Link
-			ownLink := status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}
-			route, routeLimits = status.Route(limits, g.GetGroup(), false /* urgent */, ownLink, linkOf)
-			if end, known := status.Finish(now, route...); known {
-				m.EtaSeconds = end.Sub(now).Seconds()
-				g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
-			}
-		}
-
-		if why, stops := routeLimits.Explain(now); stops {
+		budgetsOnWay := estimateGroup(g, limits, linkOf, now)
+		if why, stops := budgetsOnWay.Explain(now); stops {
 			prependReason(g, why.GetSummary())
 		}
 	}
+}
+
+// estimateGroup sets the estimate of each member that answers and lacks content. The group gets the longest of
+// them. It returns the budgets that limit the content on its way to the group, or none if no such member exists.
+func estimateGroup(
+	g *adminv1.TreeGroup, limits *budgets.Limits, linkOf func(group string) status.Link, now time.Time,
+) (budgetsOnWay budgets.Route) {
+	for _, m := range g.GetMembers() {
+		if m.GetBytesLeft() == 0 || states.OfSite(m).IsSilent() {
+			continue
+		}
+
+		// The estimate is for content that is not urgent, so all budgets apply.
+		ownLink := status.Link{Bytes: m.GetBytesLeft(), Rate: m.GetRate()}
+		links, memberBudgets := status.Route(limits, g.GetGroup(), false /* urgent */, ownLink, linkOf)
+		budgetsOnWay = memberBudgets // the same for all members
+
+		if end, known := status.Finish(now, links...); known {
+			m.EtaSeconds = end.Sub(now).Seconds()
+			g.EtaSeconds = max(g.GetEtaSeconds(), m.GetEtaSeconds())
+		}
+	}
+	return budgetsOnWay
 }
 
 // Overdue returns how long a site has waited for its oldest missing record or pending ref. Unlike Lag, it does
@@ -63,5 +71,8 @@ func (o *Overview) Overdue(h *treev1.SiteHealth) time.Duration {
 	limits := budgets.NewLimits(o.Node.Catalog(), o.Config.Group, nil /* reports */)
 	route := limits.To(h.GetGroup(), false /* urgent */, lacksContent)
 	stopped := route.Schedules().StoppedDuration(now.Add(-lag), now)
-	return max(lag-stopped, o.recordLag(h.GetGroup(), status.FollowedRevision(h)))
+
+	// A budget stops only content, so it does not excuse a missing record.
+	recordLag := o.recordLag(h.GetGroup(), status.FollowedRevision(h))
+	return max(lag-stopped, recordLag)
 }

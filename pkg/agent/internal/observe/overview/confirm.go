@@ -6,6 +6,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
@@ -20,8 +21,8 @@ import (
 func (o *Overview) WhereNow(
 	ctx context.Context, req *adminv1.WhereRequest, ref catalog.Ref, rec *catalogv1.Record,
 ) *adminv1.WhereResponse {
-	top := req.GetGroup()
-	isRequestedGroup := func(group string) bool { return top == "" || grouppath.Within(group, top) }
+	subtree := req.GetGroup() // empty for the whole tree
+	isRequestedGroup := func(group string) bool { return subtree == "" || grouppath.Within(group, subtree) }
 
 	resp := o.where(ref, rec, func(view tree.HealthView) answers {
 		if req.GetReported() {
@@ -44,8 +45,9 @@ func (o *Overview) WhereNow(
 		s.Trouble = outages.Redirect(s.GetGroup(), s.GetTrouble())
 	}
 
-	// Add the images that the clusters run, but only if the group has a leader (NoRoot is empty).
-	if req.GetRunning() && !req.GetReported() && resp.GetNoRoot() == "" {
+	// If the request wants to know which images the clusters run, ask for those, too.
+	mayAskSites := !req.GetReported() && resp.GetNoRoot() == "" // NoRoot is set while the group has no leader
+	if req.GetRunning() && mayAskSites {
 		resp.Running = o.runningAt(ctx, resp.GetSites(), ref, rec, req.GetWatch())
 	}
 	return resp
@@ -61,9 +63,8 @@ type refAtSite struct {
 	site string
 }
 
-// askSites asks sites to confirm that they serve the given records. isAsked selects the groups. A site is asked
-// only about the records that it should serve according to its last report. If watch is true, older cached
-// answers are good enough. The result is nil if this group has no leader.
+// askSites asks sites to confirm that they serve the given records. isAsked selects the groups. If watch is true,
+// older cached answers are good enough. The result is nil if this group has no leader.
 func (o *Overview) askSites(
 	ctx context.Context, watch bool, view tree.HealthView, isAsked func(group string) bool,
 	records ...*catalogv1.Record,
@@ -74,16 +75,9 @@ func (o *Overview) askSites(
 
 	var questions []question
 	for _, h := range view.Sites {
-		// A witness has the registry type "none".
-		if h.GetRegistryType() == "none" || IsSilent(h) || !isAsked(h.GetGroup()) {
-			continue
-		}
-		for _, rec := range records {
-			ref := catalog.RefOf(rec)
-			verdict := o.Fabric(view).At(status.ReportFor(view, h), ref, rec)
-			if rec != nil && verdict.IsConfirmable() {
-				questions = append(questions, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), verdict.Digest})
-			}
+		hasRegistry := h.GetRegistryType() != "none"
+		if hasRegistry && !IsSilent(h) && isAsked(h.GetGroup()) {
+			questions = append(questions, o.questionsFor(view, h, records)...)
 		}
 	}
 
@@ -95,4 +89,19 @@ func (o *Overview) askSites(
 		}
 	}
 	return result
+}
+
+// questionsFor returns a question for each record that a site should serve according to h, its last report.
+func (o *Overview) questionsFor(view tree.HealthView, h *treev1.SiteHealth, records []*catalogv1.Record) (out []question) {
+	for _, rec := range records {
+		if rec == nil {
+			continue // the catalog does not know the ref
+		}
+		ref := catalog.RefOf(rec)
+		verdict := o.Fabric(view).At(status.ReportFor(view, h), ref, rec)
+		if verdict.IsConfirmable() {
+			out = append(out, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), verdict.Digest})
+		}
+	}
+	return out
 }
