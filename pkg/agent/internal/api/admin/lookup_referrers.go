@@ -88,8 +88,8 @@ func (s *PublishHandlers) readReferrers(
 	known := s.recordedReferrers(ref, image)
 	room := s.Publisher.ReferrersLeft(ref, image)
 
-	// For a ref with a tag, FindReferrers may leave out a referrer that it can't read. Such a failure must reach
-	// the caller as an error, so pass only the repository.
+	// If a tag has failed repeatedly, FindReferrers leaves out the referrers that the registry fails to serve. A
+	// command has no earlier attempts and must get that failure, so pass only the repository.
 	withoutTag := catalog.Ref{Repository: ref.Repository}
 	result, err := s.Publisher.FindReferrers(ctx, withoutTag, manifests, known, room)
 	if err != nil {

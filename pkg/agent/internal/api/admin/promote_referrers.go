@@ -39,8 +39,8 @@ const (
 // delivering. The images may have been signed since that rollout started, so it publishes their referrers. It
 // returns resp with any warnings added.
 //
-// It publishes nothing if that rollout has ended without success, or for a dry run without the field
-// PublishReferrers.
+// It publishes nothing if that rollout has ended without success. A dry run publishes only if the request
+// explicitly asks for that.
 func (s *RolloutHandlers) publishReferrersOfExisting(
 	ctx context.Context, req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutResponse,
 	items []*catalogv1.RolloutItem, actor string,
@@ -71,8 +71,11 @@ func (s *RolloutHandlers) completeReferrers(
 	if err != nil {
 		return nil, err
 	}
-	for i, it := range r.GetItems() {
-		it.Referrers = slices.Concat(it.GetReferrers(), withoutDescriptors(found[i], it.GetReferrers()))
+
+	// The changing items were passed first, so found begins with their referrers.
+	for i, item := range r.GetItems() {
+		missing := withoutDescriptors(found[i], item.GetReferrers())
+		item.Referrers = slices.Concat(item.GetReferrers(), missing)
 	}
 	return warnings, nil
 }
@@ -87,11 +90,13 @@ func (s *RolloutHandlers) publishReferrers(
 		// Leave a third of the time for the rest of the call.
 		searchTimeout = time.Until(deadline) * 2 / 3
 	}
-	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
+	timeoutCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 
-	g, searchCtx := errgroup.WithContext(searchCtx)
+	g, searchCtx := errgroup.WithContext(timeoutCtx)
 	g.SetLimit(maxConcurrentSearches)
+
+	// All searches share one deadline for the return of a registry whose agent is restarting.
 	waitUntil := restartDeadline(searchCtx)
 
 	found = make([][]*catalogv1.Descriptor, len(items))
@@ -104,7 +109,8 @@ func (s *RolloutHandlers) publishReferrers(
 	}
 
 	err = g.Wait()
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+	onlySearchTimedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
+	if onlySearchTimedOut {
 		err = status.Errorf(codes.FailedPrecondition,
 			"the registries of headquarters did not list the signatures of the images within %s; try again",
 			searchTimeout.Round(time.Second))
@@ -116,7 +122,7 @@ func (s *RolloutHandlers) publishReferrers(
 // repository, together with notes for the user. If the destination is in another repository and already has
 // the image, the referrers in that repository are published, too, but not returned.
 //
-// It waits for a silent registry until the time waitUntil.
+// It waits until the time waitUntil for a registry that does not answer.
 func (s *PublishHandlers) publishItemReferrers(
 	ctx context.Context, item *catalogv1.RolloutItem, actor string, waitUntil time.Time,
 ) (referrers []*catalogv1.Descriptor, notes []string, err error) {
@@ -134,17 +140,20 @@ func (s *PublishHandlers) publishItemReferrers(
 	if err := sourceSearch.run(ctx, waitUntil); err != nil {
 		return nil, nil, err
 	}
+
+	// run has added the referrers to the source's record. The destination gets them, too, if it already has the
+	// image.
 	if err := sourceSearch.addToRecord(ctx, destination); err != nil {
 		return nil, nil, err
 	}
 
 	_, rec := s.Desired.Record(destination)
-	if destination.Repository == source.Repository || catalog.TagDigest(rec) != image {
+	isInOtherRepository := destination.Repository != source.Repository && catalog.TagDigest(rec) == image
+	if !isInOtherRepository {
 		return sourceSearch.referrers, sourceSearch.notes, nil
 	}
 
-	// The destination is in another repository, already has the image, and may have referrers of its own. So
-	// search that repository, too.
+	// The image is in the destination's repository, too, and may have other referrers there.
 	s.awaitSignatureCopies(ctx, source.Repository, destination.Repository, sourceSearch.publishedTags)
 	destinationSearch := s.newReferrerSearch(destination, image, actor, skipOffline)
 	err = destinationSearch.run(ctx, waitUntil)

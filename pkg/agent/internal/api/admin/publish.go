@@ -97,32 +97,49 @@ func (s *PublishHandlers) Publish(
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 
-	// Handle the requests that have no ref.
-	if s.Config.Headquarters() {
-		switch {
-		case len(req.GetImageIds()) > 0:
-			// This case must come first. The guard does not check the repositories of a request with image IDs,
-			// and leaves that to the code that pins them.
-			if err := s.Router.Sync(ctx); err != nil {
-				return err
-			}
-			var unusedRef catalog.Ref // The image IDs name what to pin.
-			return s.pin(req, unusedRef, actor, stream)
-		case req.GetExisting():
-			return s.listExisting(req, actor, stream)
-		case req.GetLook() != "":
-			p, err := s.answerLookup(ctx, req)
-			if err != nil {
-				return err
-			}
-			return stream.Send(p)
+	switch {
+	case len(req.GetImageIds()) > 0:
+		// This case must come first. The guard does not check the repositories of a request with image IDs, and
+		// leaves that to the code that pins them.
+		return s.servePinOfImageIDs(req, actor, stream)
+	case req.GetExisting():
+		if err := s.requireHeadquarters("publish"); err != nil {
+			return err
 		}
+		return s.listExisting(req, actor, stream)
+	case req.GetLook() != "" && s.Config.Headquarters():
+		answer, err := s.answerLookup(ctx, req)
+		if err != nil {
+			return err
+		}
+		return stream.Send(answer)
+	default:
+		return s.servePublishOfRef(req, actor, stream)
+	}
+}
+
+// servePinOfImageIDs pins the images whose IDs a request lists.
+func (s *PublishHandlers) servePinOfImageIDs(
+	req *adminv1.PublishRequest, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+) error {
+	if err := s.requireHeadquarters("publish"); err != nil {
+		return err
+	}
+	if err := s.Router.Sync(stream.Context()); err != nil {
+		return err
 	}
 
-	// Outside headquarters, a request for existing images or image IDs gets here without a ref. Ignore the
-	// error about the ref, so that requireHeadquarters reports the real reason for the refusal.
+	var unusedRef catalog.Ref // The image IDs name what to pin.
+	return s.pin(req, unusedRef, actor, stream)
+}
+
+// servePublishOfRef publishes the tag, or pins the digest, that a request names.
+func (s *PublishHandlers) servePublishOfRef(
+	req *adminv1.PublishRequest, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+) error {
+	ctx := stream.Context()
 	ref, err := refToPublish(req)
-	if err != nil && !req.GetExisting() && len(req.GetImageIds()) == 0 {
+	if err != nil {
 		return err
 	}
 	if err := s.requireHeadquarters("publish"); err != nil {
@@ -175,8 +192,8 @@ func (s *PublishHandlers) publishTag(
 
 	// If this member can't use its registry, but another member that shares it can, let that member publish.
 	if other := s.substituteRegistryUser(ctx); other != "" {
-		// If the call fails, continue below and try to publish the tag here. The roster may come from a leader
-		// that has just died, and other may be that leader.
+		// If the call fails, try to publish the tag here. The leader has named the other member, and may itself be
+		// that member and have died since.
 		if from, err := callPublishAt(other); err == nil {
 			return route.Relay(from, nil /* err */, stream.Send)
 		}
@@ -335,8 +352,8 @@ func (s *PublishHandlers) tryPublishHere(
 		return nil, causes.ErrChanged
 	}
 
-	hasActiveRecord := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
-	if hasActiveRecord && rec.GetTarget().GetDigest() == observed {
+	isInCatalog := rec != nil && !rec.GetDeleted() && !catalog.Expired(rec)
+	if isInCatalog && rec.GetTarget().GetDigest() == observed {
 		// The registry's image is already published, so return the existing record.
 		if want != "" && want != observed {
 			return nil, errNothingNew // Another site may have the wanted push.
@@ -351,34 +368,48 @@ func (s *PublishHandlers) tryPublishHere(
 	if err != nil {
 		return nil, err
 	}
-	verdict := reconcile.Merge(input)
+	if err := s.checkIsWantedPush(ref, rec, input, observed, want); err != nil {
+		return nil, err
+	}
+	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
+}
 
-	// Report a conflict only if it may concern the caller's own push. That is so in two cases:
-	//   - The caller wants the digest that the registry has.
-	//   - The caller names no digest, the repository is published automatically (PublishMatch), and the tag is
-	//     newer than fanout (!Existing).
-	mayBeCallersPush := want == "" && input.PublishMatch && !input.Existing
-	concernsCaller := want == observed || mayBeCallersPush
-	if verdict.Action == reconcile.Conflict && concernsCaller {
-		return nil, status.Errorf(codes.FailedPrecondition, "this push of %s is in conflict with another one at %s: %s; "+
+// checkIsWantedPush returns an error unless the image observed, which the registry has in place of the image in
+// rec, is a push that the caller wants and may publish. input describes both images for the merge.
+func (s *PublishHandlers) checkIsWantedPush(
+	ref catalog.Ref, rec *catalogv1.Record, input reconcile.Input, observed, want string,
+) error {
+	verdict := reconcile.Merge(input)
+	if verdict.Action == reconcile.Conflict && mayBeCallersPush(input, observed, want) {
+		return status.Errorf(codes.FailedPrecondition, "this push of %s is in conflict with another one at %s: %s; "+
 			"push it again, or see fanoutctl conflicts", ref, s.Config.Site, verdict.Reason)
 	}
 	if verdict.Action == reconcile.Deliver || verdict.Action == reconcile.Conflict {
-		return nil, errNothingNew // The catalog is newer than this registry. Another site may have a push.
+		return errNothingNew // The catalog is newer than this registry. Another site may have a push.
 	}
 	if want != "" && want != observed {
-		return nil, &otherPushError{digest: observed}
+		return &otherPushError{digest: observed}
 	}
 
 	// Refuse a purged image, because a publish would cancel the purge. The registry still has the tag only
 	// because the reconciler has not removed it yet.
 	isPurged := catalog.Purges(rec, observed) || s.Node.Catalog().Purged(ref.Repository, observed)
 	if verdict.Action == reconcile.Remove && isPurged {
-		return nil, status.Errorf(codes.FailedPrecondition, "%s: %s was purged, which can't be undone: push another image",
+		return status.Errorf(codes.FailedPrecondition, "%s: %s was purged, which can't be undone: push another image",
 			ref, observed)
 	}
+	return nil
+}
 
-	return s.Publisher.Publish(ctx, ref, observed, rec, actor, observedAt)
+// mayBeCallersPush reports whether the image observed in the registry may be the one that the caller has pushed.
+// want is the digest that the caller has named, or "".
+func mayBeCallersPush(input reconcile.Input, observed, want string) bool {
+	if want != "" {
+		return want == observed
+	}
+	isPublishedAutomatically := input.PublishMatch
+	isOlderThanFanout := input.Existing
+	return isPublishedAutomatically && !isOlderThanFanout
 }
 
 // otherPushError means that this site's registry has an unpublished push, but not with the digest that the caller
@@ -398,68 +429,78 @@ func (s *PublishHandlers) publishElsewhere(
 	stream grpc.ServerStreamingServer[adminv1.PublishResponse], localErr error,
 ) error {
 	ctx := stream.Context()
-
-	// notFound is the error for the case that no member has the push.
-	notFound := explainNoLocalPush(ref, localErr)
 	if peers.Forwarded(ctx) {
-		return notFound
+		return explainNoLocalPush(ref, localErr)
 	}
 
-	want := wantedDigest(req)
-	// An incomplete image or a proxy-cache project already explains the failure, so a silent member is not
-	// waited for in those cases.
-	hasLocalExplanation := errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
-	otherPush, hasOtherPush := errors.AsType[*otherPushError](localErr)
-	if hasOtherPush {
-		notFound = overview.OtherDigestError(ref, want, otherPush.digest)
-	}
-
-	// Ask the other members. silentSites starts with the sites of all other registries, and with this site if
-	// its registry is down. Each answer removes the sites that use the answering member's storage.
+	// A registry counts as silent until a member that uses it has answered.
 	silentSites := s.Desired.OtherRegistries()
 	if s.Registry != nil && s.Checks.State().Err != nil {
 		silentSites = append(silentSites, s.Config.Site)
 	}
 	tooOldSite := ""
-	for _, m := range s.otherMembers() {
-		from, err := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
-		err = route.Relay(from, err, stream.Send)
 
-		// NotFound means that the member has no such push, and Unavailable that the member is silent.
-		code := status.Code(err)
-		if code == codes.InvalidArgument && want != "" {
+	for _, m := range s.otherMembers() {
+		from, callErr := s.Router.Member(ctx, m.Addr).Publish(peers.OnBehalf(ctx, actor), req)
+		err := route.Relay(from, callErr, stream.Send)
+
+		switch code := status.Code(err); {
+		case code == codes.Unavailable:
+			continue // The member is silent.
+		case code == codes.NotFound:
+			// The member has no such push.
+		case code == codes.InvalidArgument && wantedDigest(req) != "":
 			// An older agent does not know the field with the exact ref, so it finds no ref in the request.
 			tooOldSite = m.Site
-		} else if code != codes.NotFound && code != codes.Unavailable {
+		default:
 			return err // The member has handled the request. err is nil if it has published the push.
 		}
-		if code != codes.Unavailable {
-			silentSites = slices.DeleteFunc(silentSites, func(site string) bool {
-				return s.Desired.Storage(site) == s.Desired.Storage(m.Site)
-			})
-		}
+		silentSites = slices.DeleteFunc(silentSites, func(site string) bool {
+			return s.Desired.Storage(site) == s.Desired.Storage(m.Site)
+		})
 	}
+	return s.finishWithoutPush(req, ref, stream, localErr, silentSites, tooOldSite)
+}
 
-	// No member that answered has a push. The result depends on what the catalog already has. served is the
-	// record as headquarters serves it.
-	record, served := s.Desired.Record(ref)
-	hasActiveRecord := catalog.TagDigest(served) != "" && !catalog.Expired(record)
-	hasWantedDigest := want == "" || want == catalog.TagDigest(served)
-	isPublished := hasActiveRecord && hasWantedDigest
-	switch {
-	case !isPublished && !hasLocalExplanation && len(silentSites) > 0:
-		// A silent member may have the push, so retryWhileMemberSilent may try again.
-		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], hasActiveRecord)}
-	case catalog.Expired(record):
+// finishWithoutPush ends a publish for which no member that answered has a push. If the tag is already
+// published, it streams the progress of that record. Otherwise it returns the error that helps the caller most.
+//
+// localErr is why this site has no usable push. silentSites could not be asked, and tooOldSite, if not empty,
+// could not compare the wanted digest.
+func (s *PublishHandlers) finishWithoutPush(
+	req *adminv1.PublishRequest, ref catalog.Ref, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+	localErr error, silentSites []string, tooOldSite string,
+) error {
+	want := wantedDigest(req)
+	record, served := s.Desired.Record(ref) // served is the record as headquarters serves it.
+	hasTag := catalog.TagDigest(served) != "" && !catalog.Expired(record)
+	hasWantedImage := hasTag && (want == "" || want == catalog.TagDigest(served))
+
+	// A silent member may have the push, so retryWhileMemberSilent may try again.
+	if len(silentSites) > 0 && !hasWantedImage && !explainsMissingPush(localErr) {
+		return &silentMemberError{site: silentSites[0], finalErr: pushNotFoundError(ref, silentSites[0], hasTag)}
+	}
+	if catalog.Expired(record) {
 		return overview.ExpiredError(ref)
-	case tooOldSite != "" && !isPublished:
+	}
+	if tooOldSite != "" && !hasWantedImage {
 		return status.Errorf(codes.FailedPrecondition, "%s may have this push, but its agent is too old to compare the "+
 			"digest; upgrade it, or publish %s without the digest", tooOldSite, ref)
-	case hasActiveRecord && !hasOtherPush:
-		// The tag is already published. followPublish fails if the caller wants another digest.
-		return s.followPublish(ctx, req, ref, served, stream)
 	}
-	return notFound
+	if otherPush, ok := errors.AsType[*otherPushError](localErr); ok {
+		return overview.OtherDigestError(ref, want, otherPush.digest)
+	}
+	if hasTag {
+		// followPublish fails if the caller wants another digest.
+		return s.followPublish(stream.Context(), req, ref, served, stream)
+	}
+	return explainNoLocalPush(ref, localErr)
+}
+
+// explainsMissingPush reports whether an error of this site is reason enough for a publish to fail, so that no
+// silent member is waited for. That is so for an incomplete image, and for a proxy-cache project.
+func explainsMissingPush(localErr error) bool {
+	return errors.As(localErr, new(*causes.IncompleteError)) || errors.Is(localErr, registry.ErrProxyCache)
 }
 
 // explainNoLocalPush converts localErr, the reason why this site's registry has no usable push of ref, into an

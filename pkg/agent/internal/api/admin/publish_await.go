@@ -27,27 +27,20 @@ const (
 // silentMemberError means that a push may be in the registry of a member that does not answer.
 type silentMemberError struct {
 	site string
-	// finalErr is the error that the caller gets when the wait has ended. It is nil only if findPush waits for
-	// a restarting member, which it never does in the last attempt.
+	// finalErr is the error that the caller gets when the wait has ended. It is nil if the member is only
+	// suspected of restarting. The last attempt never reports such a suspicion, and continues without the member.
 	finalErr error
 }
 
 func (e *silentMemberError) Error() string { return e.site + " does not answer, and may have the push" }
 
-// retryWhileMemberSilent repeats attempt as long as it returns a silentMemberError, for at most
-// restartTimeout. When the time is up, it makes a last attempt with mayWait false, which starts early enough
-// to end before the caller's deadline. It gives up at once if the member has been silent for longer than
-// maxAwaitedSilence.
+// retryWhileMemberSilent repeats attempt as long as it returns a silentMemberError. When the time for waiting is
+// up, it makes a last attempt with mayWait false.
 func (s *PublishHandlers) retryWhileMemberSilent(
 	ctx context.Context, ref catalog.Ref, attempt func(mayWait bool) error,
 ) error {
 	began := time.Now()
-	limit := restartTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		// Stop waiting a few polls before the caller's deadline, to leave time for the last attempt.
-		limit = min(limit, time.Until(deadline)-3*restartPollInterval)
-	}
-
+	limit := silentMemberWaitLimit(ctx)
 	for first := true; ; first = false {
 		mayWait := time.Since(began) < limit
 		err := attempt(mayWait)
@@ -56,8 +49,7 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 			return err
 		}
 
-		isGone := silentErr.finalErr != nil && s.Env.Since(s.Remote.DownSinceOrNow(silentErr.site)) > maxAwaitedSilence
-		if !mayWait || isGone {
+		if !mayWait || s.isWaitHopeless(silentErr) {
 			return silentErr.finalErr
 		}
 
@@ -71,6 +63,24 @@ func (s *PublishHandlers) retryWhileMemberSilent(
 			return ctx.Err()
 		}
 	}
+}
+
+// silentMemberWaitLimit returns how long a publish may wait for a silent member. The wait ends a few polls before
+// the caller's deadline, to leave time for the last attempt.
+func silentMemberWaitLimit(ctx context.Context) time.Duration {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		return restartTimeout
+	}
+	return min(restartTimeout, time.Until(deadline)-3*restartPollInterval)
+}
+
+// isWaitHopeless reports whether a member has been silent for so long that the publish should fail at once.
+func (s *PublishHandlers) isWaitHopeless(e *silentMemberError) bool {
+	if e.finalErr == nil {
+		return false // The member may be restarting, and there is no error to fail with.
+	}
+	return s.Env.Since(s.Remote.DownSinceOrNow(e.site)) > maxAwaitedSilence
 }
 
 // pushNotFoundError returns the error for a push that no reachable registry has, while silentSite can't be

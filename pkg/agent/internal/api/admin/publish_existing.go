@@ -43,6 +43,7 @@ func (s *PublishHandlers) listExisting(
 		return err
 	}
 
+	// Several members may have the same ref, but each ref is sent only once.
 	sent := map[string]bool{}
 	send := func(ref string) error {
 		if sent[ref] {
@@ -52,14 +53,7 @@ func (s *PublishHandlers) listExisting(
 		return stream.Send(&adminv1.PublishResponse{Ref: ref})
 	}
 
-	var sendErr error
-	err := s.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
-		if len(patterns) == 0 || catalog.MatchPatterns(patterns, nil, ref.Repository) {
-			sendErr = send(ref.String())
-		}
-		return sendErr == nil
-	})
-	if err := errors.Join(err, sendErr); err != nil {
+	if err := s.listOwnExisting(patterns, send); err != nil {
 		return err
 	}
 
@@ -68,6 +62,19 @@ func (s *PublishHandlers) listExisting(
 		last.Message = s.listExistingElsewhere(ctx, req, actor, send)
 	}
 	return stream.Send(last)
+}
+
+// listOwnExisting sends this site's existing refs whose repositories match the patterns. Without patterns, it
+// sends all of them.
+func (s *PublishHandlers) listOwnExisting(patterns []string, send func(ref string) error) error {
+	var sendErr error
+	readErr := s.History.EachExisting(func(ref catalog.Ref, _ refs.Stored) (more bool) {
+		if len(patterns) == 0 || catalog.MatchPatterns(patterns, nil /* exclude */, ref.Repository) {
+			sendErr = send(ref.String())
+		}
+		return sendErr == nil
+	})
+	return errors.Join(readErr, sendErr)
 }
 
 // listExistingElsewhere sends the existing refs of all other members. It returns a message for the user that
