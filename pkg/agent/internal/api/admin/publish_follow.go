@@ -37,6 +37,7 @@ func (s *PublishHandlers) followPublish(
 ) error {
 	want := wantedDigest(req)
 	published := rec.GetTarget().GetDigest()
+	// A pin is named after a digest, which Publish has already compared with the wanted one.
 	if want != "" && want != published && !catalog.IsPin(rec) {
 		return overview.OtherDigestError(ref, want, published)
 	}
@@ -68,25 +69,7 @@ func (s *PublishHandlers) followWithReferrers(
 	image := rec.GetTarget().GetDigest()
 	search := s.newReferrerSearch(ref, image, actor, req.GetGoal().GetSkipOffline())
 
-	err = search.run(ctx, restartDeadline(ctx))
-	if errors.As(err, new(*silentMasterError)) {
-		// A registry of headquarters has not answered. Wait for the image first, which gives that registry
-		// time to return, and then search again. Clear Done in the messages of this first wait, because the
-		// publish continues after it.
-		err = s.followRecord(ctx, req, rec, func(p *adminv1.PublishResponse) error {
-			if p.GetDone() {
-				p = proto.CloneOf(p)
-				p.Done = false
-				p.Where = nil
-			}
-			return send(p)
-		})
-		if err != nil {
-			return err
-		}
-		err = search.run(ctx, restartDeadline(ctx))
-	}
-	if err != nil {
+	if err := s.runSearchPatiently(ctx, search, req, rec, send); err != nil {
 		return err
 	}
 
@@ -101,6 +84,32 @@ func (s *PublishHandlers) followWithReferrers(
 		p.Message = joinNotes(append([]string{p.GetMessage()}, search.notes...)...)
 		return send(p)
 	})
+}
+
+// runSearchPatiently runs a search for referrers. If a registry of headquarters does not answer, it follows the
+// delivery of the image first, which gives that registry time to return. It then runs the search again.
+func (s *PublishHandlers) runSearchPatiently(
+	ctx context.Context, search *referrerSearch, req *adminv1.PublishRequest, rec *catalogv1.Record,
+	send func(*adminv1.PublishResponse) error,
+) error {
+	err := search.run(ctx, restartDeadline(ctx))
+	if !errors.As(err, new(*silentMasterError)) {
+		return err
+	}
+
+	// The publish continues after this delivery, so no message may look like the last one.
+	sendAsUnfinished := func(p *adminv1.PublishResponse) error {
+		if p.GetDone() {
+			p = proto.CloneOf(p)
+			p.Done = false
+			p.Where = nil
+		}
+		return send(p)
+	}
+	if err := s.followRecord(ctx, req, rec, sendAsUnfinished); err != nil {
+		return err
+	}
+	return search.run(ctx, restartDeadline(ctx))
 }
 
 // followRecord sends the progress of a record until the request is fulfilled. It watches the status of the ref
@@ -187,41 +196,15 @@ func (f *publishFollower) result(err error) error {
 // update processes a new status of the ref, and sends the progress if it has changed. It returns
 // errPublishDone when the publish is done, and another error if the publish has failed.
 func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
-	hasNewerRevision := refStatus.GetRevision() > f.rec.GetRevision()
-	if hasNewerRevision && refStatus.GetDigest() == "" {
-		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
-			refStatus.GetRevision())
+	if err := f.checkNotOvertaken(refStatus); err != nil {
+		return err
 	}
-
 	f.noteDeliveryTimes(refStatus)
 
 	copies := f.handlers.countCopies(refStatus, f.wait && f.goal.GetSkipOffline())
-	progress := f.handlers.publishProgress(f.rec, refStatus, copies)
-	if hasNewerRevision && refStatus.GetDigest() != f.rec.GetTarget().GetDigest() {
-		// Another image has replaced the published one. Fail if the caller named a digest, and otherwise
-		// follow the new image.
-		if f.exactDigest {
-			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
-				refStatus.GetDigest(), refStatus.GetRevision())
-		}
-		progress.Message = joinNotes(progress.GetMessage(),
-			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", refStatus.GetDigest(), refStatus.GetRevision()))
-	}
-
-	sitesAreDone, err := f.evaluateSites(refStatus, progress)
+	progress, err := f.newProgress(refStatus, copies)
 	if err != nil {
 		return err
-	}
-
-	progress.Done = sitesAreDone && progress.GetCopies() >= progress.GetCopiesWanted()
-	if progress.GetDone() && f.wait {
-		// The last message has the status of each site. Fill in the missing times of delivery.
-		progress.Where = refStatus.GetSites()
-		for _, site := range progress.GetWhere() {
-			if states.Of(site) == states.Delivered && site.GetSince() == nil {
-				site.Since = f.deliveredAt[site.GetSite()]
-			}
-		}
 	}
 
 	if f.lastSent == nil || progress.GetDone() || !isSameProgress(f.lastSent, progress) {
@@ -237,6 +220,31 @@ func (f *publishFollower) update(refStatus *adminv1.WhereResponse) error {
 	return copies.checkPossible()
 }
 
+// isOvertaken reports whether a later change has replaced or deleted the published image.
+func (f *publishFollower) isOvertaken(refStatus *adminv1.WhereResponse) bool {
+	if refStatus.GetRevision() <= f.rec.GetRevision() {
+		return false
+	}
+	return refStatus.GetDigest() == "" || refStatus.GetDigest() != f.rec.GetTarget().GetDigest()
+}
+
+// checkNotOvertaken returns an error if the ref was deleted, or if another image has replaced the one whose digest
+// the caller named. A caller who named no digest follows the new image.
+func (f *publishFollower) checkNotOvertaken(refStatus *adminv1.WhereResponse) error {
+	if !f.isOvertaken(refStatus) {
+		return nil
+	}
+	if refStatus.GetDigest() == "" {
+		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
+			refStatus.GetRevision())
+	}
+	if f.exactDigest {
+		return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
+			refStatus.GetDigest(), refStatus.GetRevision())
+	}
+	return nil
+}
+
 // noteDeliveryTimes tracks since when each site serves the image.
 func (f *publishFollower) noteDeliveryTimes(refStatus *adminv1.WhereResponse) {
 	for _, site := range refStatus.GetSites() {
@@ -248,29 +256,82 @@ func (f *publishFollower) noteDeliveryTimes(refStatus *adminv1.WhereResponse) {
 	}
 }
 
-// evaluateSites reports whether the wait for the sites is over. If the caller has a goal, it replaces the counts
-// in progress with those of the goal.
-func (f *publishFollower) evaluateSites(
-	refStatus *adminv1.WhereResponse, progress *adminv1.PublishResponse,
-) (done bool, err error) {
-	if !f.wait {
-		return true, nil
-	}
-	if f.goal == nil {
-		// Left counts the sites that won't get the image until a person or a rollout acts, for example because
-		// somebody has changed the tag there. The publish does not wait for them.
-		return progress.GetDelivered()+progress.GetLeft() == progress.GetSites(), nil
+// newProgress builds the progress message for a status of the ref.
+func (f *publishFollower) newProgress(refStatus *adminv1.WhereResponse, copies copyCount) (*adminv1.PublishResponse, error) {
+	sites, sitesAreDone, err := f.countSites(refStatus)
+	if err != nil {
+		return nil, err
 	}
 
-	// A goal needs to know which sites are offline, and only a leader knows that. So fail while there is no
-	// leader (NoRoot is the reason). The caller then repeats the request.
-	if refStatus.GetNoRoot() != "" {
-		return false, status.Error(codes.Unavailable, refStatus.GetNoRoot())
+	progress := &adminv1.PublishResponse{
+		Ref:          refStatus.GetRef(),
+		Digest:       f.rec.GetTarget().GetDigest(),
+		Revision:     f.rec.GetRevision(),
+		Urgent:       catalog.Urgent(f.rec, f.handlers.Env.Now()),
+		Sites:        uint32(sites.Sites),
+		SitesWanted:  uint32(sites.wanted),
+		Delivered:    uint32(sites.Delivered),
+		Failed:       uint32(sites.Failed),
+		Left:         uint32(sites.Left), // These sites are left alone (see countSites).
+		Copies:       uint32(copies.total()),
+		CopiesWanted: uint32(copies.wanted()),
+		CopiesBelow:  copies.copiesBelow,
+		Message:      joinNotes(f.progressNotes(refStatus, copies)...),
 	}
-	outcome := waitgoal.Evaluate(f.goal, refStatus.GetSites())
-	setCounts(progress, outcome.Count)
-	progress.SitesWanted = uint32(outcome.Wanted)
-	return outcome.HasEnded(), nil
+	for _, site := range refStatus.GetSites() {
+		if states.Of(site) != states.Unsubscribed {
+			progress.BytesLeft += site.GetBytesLeft() // These bytes remain to be fetched.
+		}
+	}
+
+	progress.Done = sitesAreDone && progress.GetCopies() >= progress.GetCopiesWanted()
+	if progress.GetDone() && f.wait {
+		// Only the last message has the status of each site.
+		progress.Where = f.withDeliveryTimes(refStatus.GetSites())
+	}
+	return progress, nil
+}
+
+// withDeliveryTimes fills in the times of delivery that the sites have not reported, and returns the sites.
+func (f *publishFollower) withDeliveryTimes(sites []*adminv1.SiteRef) []*adminv1.SiteRef {
+	for _, site := range sites {
+		if states.Of(site) == states.Delivered && site.GetSince() == nil {
+			site.Since = f.deliveredAt[site.GetSite()]
+		}
+	}
+	return sites
+}
+
+// publishSiteCount counts the sites of a publish by their states.
+type publishSiteCount struct {
+	states.Count
+	wanted int // the number of sites that the caller's goal requires, or 0 without a goal
+}
+
+// countSites counts the sites that the caller's goal selects, or else all that subscribe to the ref. It also
+// reports whether the wait for these sites is over.
+func (f *publishFollower) countSites(refStatus *adminv1.WhereResponse) (count publishSiteCount, done bool, err error) {
+	if f.wait && f.goal != nil {
+		// A goal needs to know which sites are offline, and only a leader knows that. So fail while there is no
+		// leader. The caller then repeats the request.
+		if noLeaderReason := refStatus.GetNoRoot(); noLeaderReason != "" {
+			return count, false, status.Error(codes.Unavailable, noLeaderReason)
+		}
+		outcome := waitgoal.Evaluate(f.goal, refStatus.GetSites())
+		return publishSiteCount{Count: outcome.Count, wanted: outcome.Wanted}, outcome.HasEnded(), nil
+	}
+
+	for _, site := range refStatus.GetSites() {
+		count.Add(states.Of(site)) // Add ignores a site that does not subscribe.
+	}
+	if !f.wait {
+		return count, true, nil
+	}
+
+	// A site is left alone if it won't get the image until a person or a rollout acts, for example because
+	// somebody has changed the tag there. The publish does not wait for it.
+	leftAlone := count.Left
+	return count, count.Delivered+leftAlone == count.Sites, nil
 }
 
 // isSameProgress reports whether two progress messages have the same counts, revision and note.
@@ -281,54 +342,39 @@ func isSameProgress(x, y *adminv1.PublishResponse) bool {
 		x.GetRevision() == y.GetRevision() && x.GetMessage() == y.GetMessage()
 }
 
-// publishProgress builds a progress message from the status of a ref. It counts the sites that subscribe to
-// the ref, and collects notes for the user.
-func (s *PublishHandlers) publishProgress(
-	rec *catalogv1.Record, refStatus *adminv1.WhereResponse, copies copyCount,
-) *adminv1.PublishResponse {
-	out := &adminv1.PublishResponse{Ref: refStatus.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
-	var count states.Count
-	for _, site := range refStatus.GetSites() {
-		if states.Of(site) == states.Unsubscribed {
-			continue
-		}
-		count.Add(states.Of(site))
-		out.BytesLeft += site.GetBytesLeft()
-	}
-	setCounts(out, count)
-	out.Copies = uint32(copies.total())
-	out.CopiesWanted = uint32(copies.wanted())
-	out.CopiesBelow = copies.copiesBelow
-	out.Urgent = catalog.Urgent(rec, s.Env.Now())
+// progressNotes returns the notes for the user about a status of the ref. Some of them may be empty.
+func (f *publishFollower) progressNotes(refStatus *adminv1.WhereResponse, copies copyCount) []string {
+	notes := []string{urgentNote(f.rec, f.handlers.Env.Now())}
 
-	// The notes mention urgency, sites for which two agents claim the same name, and missing copies.
-	notes := []string{urgentNote(rec, s.Env.Now())}
+	// A site is cloned if two agents claim its name.
 	for _, site := range refStatus.GetSites() {
 		if causes.Exact(site.GetTrouble()) == cause.Cloned && !slices.Contains(notes, site.GetReason()) {
 			notes = append(notes, site.GetReason())
 		}
 	}
-	notes = append(notes, copies.describeTooFewRegistries(s.Desired.IsStorageShared()), copies.describeOfflineWait())
 
-	// The notes also mention newer pushes that are not published, and registries that can't be read. A polled
-	// registry counts as unread only because it sends no notifications. It is left out, since the caller knows
-	// what was pushed.
+	notes = append(notes, copies.describeTooFewRegistries(f.handlers.Desired.IsStorageShared()))
+	notes = append(notes, copies.describeOfflineWait())
 	for _, push := range refStatus.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}
-	unread := slices.DeleteFunc(slices.Clone(refStatus.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
-	notes = append(notes, overview.DescribeUnread(unread)...)
-	notes = append(notes, refStatus.GetNotes()...)
-	out.Message = joinNotes(notes...)
-	return out
-}
 
-// setCounts copies the numbers of sites into a progress message.
-func setCounts(p *adminv1.PublishResponse, c states.Count) {
-	p.Sites = uint32(c.Sites)
-	p.Delivered = uint32(c.Delivered)
-	p.Failed = uint32(c.Failed)
-	p.Left = uint32(c.Left)
+	// Mention the registries that can't be read. A polled registry counts as unread only because it sends no
+	// notifications. It is not mentioned, since the caller knows what was pushed.
+	var unreadable []*treev1.UnreadRegistry
+	for _, unread := range refStatus.GetUnread() {
+		if !unread.GetPolled() {
+			unreadable = append(unreadable, unread)
+		}
+	}
+	notes = append(notes, overview.DescribeUnread(unreadable)...)
+	notes = append(notes, refStatus.GetNotes()...)
+
+	if f.isOvertaken(refStatus) {
+		notes = append(notes, fmt.Sprintf("superseded by %s as revision %d, whose progress is shown",
+			refStatus.GetDigest(), refStatus.GetRevision()))
+	}
+	return notes
 }
 
 // joinNotes joins the notes that are not empty into one message. It may modify the slice of notes.

@@ -41,6 +41,7 @@ func (s *AccessHandlers) PullAccounts(
 				return resp, nil
 			}
 
+			// Hashing a secret occupies a whole CPU, so only one is checked at a time.
 			if err := s.hashLock.Lock(ctx); err != nil {
 				return nil, status.FromContextError(err).Err()
 			}
@@ -64,32 +65,41 @@ func (s *AccessHandlers) listPullAccounts() *adminv1.PullAccountsResponse {
 	}
 
 	for _, site := range s.Node.Health().Sites {
-		// A site without a version has not reported yet, and may still accept an account that was revoked.
-		mayBeStale := site.GetVersion() == "" && len(resp.Revoked) > 0
 		isBehind := false
 		switch site.GetRegistryType() {
 		case "embedded":
+			// A site that has not reported yet has no version. It may still accept an account that was revoked.
+			mayAcceptRevoked := site.GetVersion() == "" && len(resp.Revoked) > 0
 			wanted := table.For(snap.GroupConfigs(), site.GetGroup()).State()
-			isBehind = mayBeStale || site.GetPull().GetChecksum() != wanted.GetChecksum()
+			isBehind = mayAcceptRevoked || site.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
-			// A Harbor has a robot account for each pull account, and its agent reports how the two compare. The
-			// site is behind in three cases:
-			//   - The robots differ from the accounts.
-			//   - The comparison used other secrets than the current ones. RobotsChecksum covers the secrets, and
-			//     is 0 if the agent has not reported it.
-			//   - The comparison used other accounts than the current ones.
-			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
-			robotsDiffer := site.GetPull().GetStaleRobots() || slices.ContainsFunc(site.GetPull().GetRobots(), isFault)
-			wanted := pullrobot.SiteOf(table, site.GetGroup())
-			comparedChecksum := site.GetPull().GetRobotsChecksum()
-			hasOtherSecrets := comparedChecksum != 0 && comparedChecksum != wanted.FullChecksum()
-			isBehind = robotsDiffer || hasOtherSecrets || site.GetPull().GetChecksum() != wanted.Checksum()
+			isBehind = areRobotsBehind(site, table)
 		}
 		if isBehind {
 			resp.Behind = append(resp.Behind, site.GetSite())
 		}
 	}
 	return resp
+}
+
+// areRobotsBehind reports whether the Harbor of a site lacks the current pull accounts. A Harbor has a robot
+// account for each pull account, and the site's agent reports how the two compare.
+func areRobotsBehind(site *treev1.SiteHealth, table pull.Table) bool {
+	report := site.GetPull()
+	isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
+	if report.GetStaleRobots() || slices.ContainsFunc(report.GetRobots(), isFault) {
+		return true
+	}
+
+	// The agent has found no difference, but it may have compared the robots with older accounts.
+	wanted := pullrobot.SiteOf(table, site.GetGroup())
+	if report.GetChecksum() != wanted.Checksum() {
+		return true
+	}
+
+	// It may also have used older secrets, which only the full checksum covers.
+	reportsFullChecksum := report.GetRobotsChecksum() != 0
+	return reportsFullChecksum && report.GetRobotsChecksum() != wanted.FullChecksum()
 }
 
 // ChangePullAccount creates, changes or revokes a pull account. The leader of headquarters handles the call.
@@ -118,22 +128,28 @@ func (s *AccessHandlers) changePullAccount(
 			return nil, err
 		}
 
-		// change is nil if the table is already as requested.
-		if change != nil {
-			err := s.Node.Change(ctx, actor, change)
-			if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
-				continue
-			}
-			if err != nil {
-				return nil, changeStatus(err)
-			}
-			s.Events.Normal("PullAccountChanged", noRef, fmt.Sprintf("%s %s, by %s", req.GetVerb(), req.GetName(), actor))
+		if change == nil {
+			return s.changedAccountResponse(req.GetName(), before), nil // The table is already as requested.
 		}
 
-		snap := s.Node.Catalog()
-		after := pull.TableOf(snap.Access()).Account(req.GetName())
-		fabric := faults.FabricOf(snap, s.Config.Group)
-		warnings := fabric.PullAccount(before.Account(req.GetName()), after, s.Node.Health().Sites)
-		return &adminv1.ChangePullAccountResponse{Account: after, Warnings: warnings}, nil
+		err = s.Node.Change(ctx, actor, change)
+		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
+			continue
+		}
+		if err != nil {
+			return nil, changeStatus(err)
+		}
+		s.Events.Normal("PullAccountChanged", noRef, fmt.Sprintf("%s %s, by %s", req.GetVerb(), req.GetName(), actor))
+		return s.changedAccountResponse(req.GetName(), before), nil
 	}
+}
+
+// changedAccountResponse returns the named account as it is now, with warnings about its change. before is the
+// table before that change.
+func (s *AccessHandlers) changedAccountResponse(name string, before pull.Table) *adminv1.ChangePullAccountResponse {
+	snap := s.Node.Catalog()
+	account := pull.TableOf(snap.Access()).Account(name)
+	fabric := faults.FabricOf(snap, s.Config.Group)
+	warnings := fabric.PullAccount(before.Account(name), account, s.Node.Health().Sites)
+	return &adminv1.ChangePullAccountResponse{Account: account, Warnings: warnings}
 }

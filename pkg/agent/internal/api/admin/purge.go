@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/feature"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
@@ -40,36 +41,52 @@ func (s *RecordHandlers) purge(
 
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.PurgeResponse, error) {
-		rec, err := s.Overview.RequireRecord(ref)
-		if err != nil && catalog.PinnedDigest(ref.Tag) != "" {
-			// An image can be purged by its digest even if the catalog has no pin for it.
-			rec, err = s.Publisher.PlaceholderPin(ctx, ref)
-		}
-		wasPurged := catalog.IsPurge(rec)
-
-		// Find the manifests that this image shares with other images. That must happen before the purge,
-		// which removes the manifests from the cache.
-		var parts overview.SharedParts
-		if err == nil {
-			parts = s.Overview.SharedParts(rec)
-		}
-		if err == nil && !req.GetDryRun() {
-			rec, err = s.Publisher.Purge(ctx, rec, actor)
-		}
-
-		// err comes from the search for the record, or from the purge.
+		resp, err := s.tryPurge(ctx, ref, req.GetDryRun(), actor)
 		if errors.Is(err, causes.ErrChanged) {
 			return nil, err // retryWhileChanged makes another attempt.
 		}
 		if err != nil {
 			return nil, s.Explainer.CallerError(ctx, ref, err)
 		}
-
-		resp := s.Overview.DescribePurge(rec)
-		resp.Deletion.Already = wasPurged
-		resp.Shared = parts.Manifests
-		resp.SharedWith = parts.With
-		resp.Elsewhere = append(resp.Elsewhere, parts.Elsewhere...)
 		return resp, nil
 	})
+}
+
+// tryPurge makes one attempt to purge a ref. It returns causes.ErrChanged if the record has changed meanwhile.
+func (s *RecordHandlers) tryPurge(
+	ctx context.Context, ref catalog.Ref, dryRun bool, actor string,
+) (*adminv1.PurgeResponse, error) {
+	rec, err := s.recordToPurge(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	wasPurged := catalog.IsPurge(rec)
+
+	// Find the manifests that this image shares with other images. That must happen before the purge, which
+	// removes the manifests from the cache.
+	shared := s.Overview.SharedParts(rec)
+	if !dryRun {
+		rec, err = s.Publisher.Purge(ctx, rec, actor)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	resp := s.Overview.DescribePurge(rec)
+	resp.Deletion.Already = wasPurged
+	resp.Shared = shared.Manifests
+	resp.SharedWith = shared.With
+	resp.Elsewhere = append(resp.Elsewhere, shared.Elsewhere...)
+	return resp, nil
+}
+
+// recordToPurge returns the record of a ref. An image can be purged by its digest even if the catalog has no pin
+// (a record named after a digest) for it. The result is then a placeholder for that pin.
+func (s *RecordHandlers) recordToPurge(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, error) {
+	rec, notFoundErr := s.Overview.RequireRecord(ref)
+	namesDigest := catalog.PinnedDigest(ref.Tag) != ""
+	if notFoundErr != nil && namesDigest {
+		return s.Publisher.PlaceholderPin(ctx, ref)
+	}
+	return rec, notFoundErr
 }

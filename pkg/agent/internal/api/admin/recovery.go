@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // FinishRestore completes the restore of headquarters from a backup. It reports the changes that the groups
@@ -27,7 +28,8 @@ func (s *CatalogHandlers) FinishRestore(
 		return nil, err
 	}
 
-	// The restore can't be finished while the agent is still loading the backup from its disk.
+	// The restore can't be finished while the agent is still loading the backup from its disk. A fresh start does
+	// not need the backup.
 	loading, loadErr := s.Boot.Loading()
 	if loading && !req.GetFresh() {
 		switch {
@@ -68,11 +70,13 @@ func (s *CatalogHandlers) AcceptEpoch(
 	return route.AtLeader(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
 		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
 			resp, err := s.acceptEpoch(ctx, actor, req.GetEpoch())
-			if err == nil && req.GetMoveBack() {
-				err = s.Node.MoveBack(ctx, actor, resp.GetEpoch())
-			}
 			if err != nil {
 				return nil, catalogStatus(err)
+			}
+			if req.GetMoveBack() {
+				if err := s.Node.MoveBack(ctx, actor, resp.GetEpoch()); err != nil {
+					return nil, catalogStatus(err)
+				}
 			}
 			return resp, nil
 		})
@@ -81,38 +85,50 @@ func (s *CatalogHandlers) AcceptEpoch(
 // acceptEpoch runs at the leader, and accepts the given epoch. An empty epoch means the one that the parent
 // offers. In the response, Held and HeldRevision describe the catalog that the group has had so far.
 func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) (*adminv1.AcceptEpochResponse, error) {
+	// A person, or a script that runs after each restore, may accept the epoch after the group has switched to
+	// it. Report success in that case, and change nothing.
 	snap := s.Node.Catalog()
-
-	// The group follows its parent unless ForeignEpoch or Detached returns a reason against that.
-	followsParent := !s.Config.Headquarters() && s.Node.ForeignEpoch() == "" && s.Node.Detached() == ""
-
-	// The group has a new epoch if its catalog was restored from earlier epochs (Ancestors), or if it is still
-	// receiving an epoch (Accepted).
-	hasNewEpoch := len(snap.Ancestors()) > 0 || snap.Accepted() != ""
-	if epoch == "" && followsParent && hasNewEpoch {
-		// The group has already switched to the new epoch, so report success and change nothing. A person, or
-		// a script that runs after each restore, may accept the epoch late.
-		oldPosition := snap.Position()
+	if epoch == "" && s.followsParent() && hasSwitchedEpoch(snap) {
+		position := snap.Position()
 		return &adminv1.AcceptEpochResponse{
-			Epoch:        cmp.Or(snap.Accepted(), oldPosition.GetEpoch()),
-			Held:         oldPosition.GetEpoch(),
-			HeldRevision: oldPosition.GetRevision(),
+			Epoch:        cmp.Or(snap.Accepted(), position.GetEpoch()),
+			Held:         position.GetEpoch(),
+			HeldRevision: position.GetRevision(),
 		}, nil
 	}
 
-	lossText := s.Node.EpochLoss(epoch)
-	epoch, oldPosition, err := s.Node.AcceptEpoch(ctx, actor, epoch)
+	// Describe what the group loses while it still has the old catalog.
+	loss := s.Node.EpochLoss(epoch)
+	accepted, oldPosition, err := s.Node.AcceptEpoch(ctx, actor, epoch)
 	if err != nil {
 		return nil, err
 	}
 
-	s.Events.Normal("EpochAccepted", "",
-		fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
+	s.Events.Normal("EpochAccepted", noRef,
+		fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, accepted,
 			oldPosition.GetEpoch(), oldPosition.GetRevision()))
 	return &adminv1.AcceptEpochResponse{
-		Epoch:        epoch,
+		Epoch:        accepted,
 		Held:         oldPosition.GetEpoch(),
 		HeldRevision: oldPosition.GetRevision(),
-		Loses:        lossText,
+		Loses:        loss,
 	}, nil
+}
+
+// followsParent reports whether this group is connected to a parent, and has no objection to that parent's
+// epoch. Only the leader knows that.
+func (s *CatalogHandlers) followsParent() bool {
+	if s.Config.Headquarters() {
+		return false
+	}
+	refusesEpoch := s.Node.ForeignEpoch() != ""
+	isAttached := s.Node.Detached() == ""
+	return isAttached && !refusesEpoch
+}
+
+// hasSwitchedEpoch reports whether a catalog has left its first epoch, or is doing so now.
+func hasSwitchedEpoch(snap *catalog.Snapshot) bool {
+	continuesEarlierEpochs := len(snap.Ancestors()) > 0
+	isReceivingNewEpoch := snap.Accepted() != ""
+	return continuesEarlierEpochs || isReceivingNewEpoch
 }

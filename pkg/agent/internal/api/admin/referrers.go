@@ -116,38 +116,16 @@ func restartDeadline(ctx context.Context) time.Time {
 // called again after that error, and continues where it stopped.
 func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 	for {
-		pending := slices.DeleteFunc(slices.Clone(r.masters), r.isDone)
+		pending := r.pendingMasters()
 		if len(pending) == 0 {
 			return nil
 		}
 
 		mayWait := time.Now().Before(waitUntil)
-		lookups := r.askMasters(ctx, pending)
-		for i, l := range lookups {
-			if l.Err == nil {
-				l.Err = r.processAnswer(ctx, pending[i], l)
-			}
+		silent, err := r.runRound(ctx, pending, mayWait)
+		if err != nil {
+			return err
 		}
-
-		// A master that failed is left out, ends the search with an error, or is asked again in the next round.
-		var silent *remote.Lookup
-		for i, l := range lookups {
-			switch {
-			case ctx.Err() != nil:
-				return ctx.Err()
-			case l.Err == nil: // The master has answered.
-			case r.mayLeaveOut(l, mayWait):
-				pending[i].isLeftOut = true
-				r.addNote(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s",
-					l.Site, r.ref, wording.Of(l.Err)))
-			case !l.IsSilent():
-				return status.Errorf(codes.FailedPrecondition, "the signatures of %s at %s can't be published: %s",
-					r.ref, l.Site, wording.Of(l.Err))
-			default:
-				silent = l
-			}
-		}
-
 		if err := r.addToRecord(ctx, r.ref); err != nil {
 			return err
 		}
@@ -167,6 +145,48 @@ func (r *referrerSearch) run(ctx context.Context, waitUntil time.Time) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// runRound asks each of the pending masters once, and processes the answers. A master that fails is left out if
+// that is allowed. Otherwise a silent master must be asked again, and runRound returns the failed lookup of one
+// such master. Any other failure ends the search with an error.
+func (r *referrerSearch) runRound(ctx context.Context, pending []*master, mayWait bool) (silent *remote.Lookup, _ error) {
+	// Process all answers first, because the signatures in them can make a failed master dispensable. An answer
+	// that can't be processed counts as a failed lookup.
+	lookups := r.askMasters(ctx, pending)
+	for i, l := range lookups {
+		if l.Err == nil {
+			l.Err = r.processAnswer(ctx, pending[i], l)
+		}
+	}
+
+	for i, l := range lookups {
+		switch {
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case l.Err == nil: // The master has answered.
+		case r.mayLeaveOut(l, mayWait):
+			pending[i].isLeftOut = true
+			r.addNote(fmt.Sprintf("%s can't say whether it has more signatures of %s: %s",
+				l.Site, r.ref, wording.Of(l.Err)))
+		case l.IsSilent():
+			silent = l
+		default:
+			return nil, status.Errorf(codes.FailedPrecondition, "the signatures of %s at %s can't be published: %s",
+				r.ref, l.Site, wording.Of(l.Err))
+		}
+	}
+	return silent, nil
+}
+
+// pendingMasters returns the masters that must still be asked.
+func (r *referrerSearch) pendingMasters() (pending []*master) {
+	for _, m := range r.masters {
+		if !r.isDone(m) {
+			pending = append(pending, m)
+		}
+	}
+	return pending
 }
 
 // isDone reports whether a master need not be asked again, because it is left out or has examined all
@@ -198,6 +218,7 @@ func (r *referrerSearch) askMasters(ctx context.Context, masters []*master) []*r
 // askAnyMember asks the members of one registry concurrently, and returns the first successful answer. If all fail,
 // it returns one of the failures, and prefers any other error to errTooOld.
 func (r *referrerSearch) askAnyMember(ctx context.Context, members []string) (failed *remote.Lookup) {
+	// On return, the remaining requests are canceled first, and then waited for.
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -252,7 +273,7 @@ func (r *referrerSearch) askMember(ctx context.Context, site string) (answer *ad
 	}
 
 	if err != nil && ctx.Err() != nil {
-		return nil, context.Cause(ctx)
+		return nil, context.Cause(ctx) // The cause is remote.ErrDown if the goroutine above has ended the call.
 	}
 
 	// An older agent either rejects the request, or ignores its subjects and returns none.
@@ -282,8 +303,8 @@ func (r *referrerSearch) processAnswer(ctx context.Context, m *master, lookup *r
 	}
 
 	r.referrers = append(r.referrers, withoutDescriptors(lookup.Answer.GetReferrers(), r.referrers)...)
-	// The first subject is the image, which every answer covers.
-	m.examinedSubjects = unionDigests(r.subjects[:1], lookup.Answer.GetSubjects())
+	// Every answer covers the image itself.
+	m.examinedSubjects = unionDigests([]string{r.image}, lookup.Answer.GetSubjects())
 	r.subjects = unionDigests(r.subjects, m.examinedSubjects)
 	if leftOut := lookup.Answer.GetMessage(); leftOut != "" {
 		r.addNote(fmt.Sprintf("%s has referrers of %s that were %s", lookup.Site, r.ref, leftOut))
@@ -315,6 +336,12 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 		return false
 	}
 
+	return r.mayLeaveOutDownMaster(downSince, mayWait)
+}
+
+// mayLeaveOutDownMaster reports whether the search may continue without a master that has been down since
+// downSince.
+func (r *referrerSearch) mayLeaveOutDownMaster(downSince time.Time, mayWait bool) bool {
 	// A master that went down before the push can't have the signature.
 	if downSince.Before(r.pushedAt) {
 		return true
@@ -333,7 +360,7 @@ func (r *referrerSearch) mayLeaveOut(lookup *remote.Lookup, mayWait bool) bool {
 	}
 
 	// The master has just failed. The caller may skip it once it has had time to restart.
-	isRestarting := mayWait && s.Env.Since(downSince) < restartTimeout
+	isRestarting := mayWait && r.handlers.Env.Since(downSince) < restartTimeout
 	return r.skipOffline && !isRestarting
 }
 
@@ -378,18 +405,12 @@ func isRepositorySigned(snap *catalog.Snapshot, repo string) bool {
 }
 
 // addToRecord adds the referrers that were found to the record of ref, up to the limit of referrers in a
-// record. It changes nothing if the ref points to another image at headquarters, or has expired
-// (catalog.Optional).
+// record. It changes nothing if the ref points to another image at headquarters, or has expired.
 func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error {
 	s := r.handlers
+	// WhileChanged repeats the attempt if the record has changed in the meantime.
 	_, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (struct{}, error) {
-		_, rec := s.Desired.Record(ref)
-		missing := withoutDescriptors(r.referrers, rec.GetReferrers())
-		missing = missing[:min(len(missing), s.Publisher.ReferrersLeft(ref, r.image))]
-		if len(missing) == 0 || catalog.TagDigest(rec) != r.image || catalog.Optional(rec) {
-			return struct{}{}, nil
-		}
-		return struct{}{}, s.Publisher.AddReferrers(ctx, rec, missing, rec.GetOrigin(), r.actor)
+		return struct{}{}, r.tryAddToRecord(ctx, ref)
 	})
 
 	// The caller reads the new revision from this member's catalog, so a member that is not the leader must
@@ -398,6 +419,24 @@ func (r *referrerSearch) addToRecord(ctx context.Context, ref catalog.Ref) error
 		err = s.Router.Sync(ctx)
 	}
 	return s.Explainer.CallerError(ctx, ref, err)
+}
+
+// tryAddToRecord makes one attempt of addToRecord.
+func (r *referrerSearch) tryAddToRecord(ctx context.Context, ref catalog.Ref) error {
+	s := r.handlers
+	_, rec := s.Desired.Record(ref)
+	hasExpired := catalog.Optional(rec)
+	if catalog.TagDigest(rec) != r.image || hasExpired {
+		return nil
+	}
+
+	missing := withoutDescriptors(r.referrers, rec.GetReferrers())
+	room := s.Publisher.ReferrersLeft(ref, r.image)
+	missing = missing[:min(len(missing), room)]
+	if len(missing) == 0 {
+		return nil
+	}
+	return s.Publisher.AddReferrers(ctx, rec, missing, rec.GetOrigin(), r.actor)
 }
 
 // withoutDescriptors returns the descriptors in list whose digests do not occur in known.
