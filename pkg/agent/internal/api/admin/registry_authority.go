@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"crypto/x509"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -20,10 +21,7 @@ func (s *SiteHandlers) RegistryAuthority(
 ) (*adminv1.RegistryAuthorityResponse, error) {
 	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.RegistryAuthority,
 		func() (*adminv1.RegistryAuthorityResponse, error) {
-			certs, err := serving.Authorities(s.Config)
-			if req.GetSite() == "" {
-				certs, err = serving.ReadCertificates(s.Config.TLS.CA)
-			}
+			certs, err := s.requestedAuthorities(req)
 			if err != nil {
 				return nil, status.Error(codes.FailedPrecondition, err.Error())
 			}
@@ -33,6 +31,15 @@ func (s *SiteHandlers) RegistryAuthority(
 				Logins:       s.nodeLogins(ctx, req),
 			}, nil
 		})
+}
+
+// requestedAuthorities returns the authorities of this site's registry or, if the request names no site, those of
+// the fabric, which sign the certificates of the agents.
+func (s *SiteHandlers) requestedAuthorities(req *adminv1.RegistryAuthorityRequest) ([]*x509.Certificate, error) {
+	if req.GetSite() == "" {
+		return serving.ReadCertificates(s.Config.TLS.CA)
+	}
+	return serving.Authorities(s.Config)
 }
 
 // nodeLogins returns what the nodes of a cluster need to know to pull from this site: which of the request's
@@ -46,6 +53,8 @@ func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuth
 		logins.AccountRepositories = account.GetRepositories()
 	}
 
+	// A login can be required by the registry's own configuration, by the group's rules for pulls, or because the
+	// project may be private in the registry.
 	rules := pull.For(snap, s.Config.Group)
 	auth := s.Config.Registry.Auth
 	alwaysNeedsLogin := auth.Enabled() && !auth.AnonymousPull

@@ -24,6 +24,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
+// A reporter runs in a cluster, and tells the agents of a group which images run there. It identifies itself with
+// a token.
+
 // atReportersGroup runs handle at the leader of a group, because each group stores the tokens of its own
 // reporters. group is this agent's group, which is also the default, or a group below it. call is the method
 // of the gRPC client that forwards the request, and kind sets the rules for retries.
@@ -36,7 +39,8 @@ func atReportersGroup[Req, Res any](
 		return nil, err
 	}
 	if group != "" && group != s.Config.Group {
-		return atGroupBelow(ctx, s, actor, "manage the reporters of", group, req, call, func(*Res) {})
+		leaveResponseAsIs := func(*Res) {}
+		return atGroupBelow(ctx, s, actor, "manage the reporters of", group, req, call, leaveResponseAsIs)
 	}
 
 	return route.AtLeader(ctx, s.Router, actor, kind, req, call,
@@ -53,8 +57,8 @@ func (s *AccessHandlers) createReporterToken(
 	group := s.Config.Group
 	switch {
 	case req.GetSite() != "" || req.GetUser() != "":
-		// This refusal is an access check. If the request names a site, the guard has checked the caller's role
-		// only for the group of that site.
+		// This refusal protects the group. For a request that names a site, the access check before the call has
+		// covered only that site's group, which may be another one.
 		return nil, status.Error(codes.InvalidArgument, "the token of a reporter names no site and no user")
 	case s.Identity == nil:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so a reporter on its machine needs no token", group)

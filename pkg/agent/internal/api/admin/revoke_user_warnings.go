@@ -134,9 +134,11 @@ func (u revokedUser) loginWarnings() []string {
 	for _, b := range u.table.GetBindings() {
 		teams = append(teams, b.GetTeams()...)
 	}
-	// The bare prefix access.OIDC stands for a login that no binding names.
-	groups, all := access.Views(u.table, access.Person{Name: access.OIDC, Teams: teams})
-	givesAccess := all || len(groups) > 0
+
+	// The names of logins begin with access.OIDC, so the bare prefix is a login that no binding names.
+	unnamedLogin := access.Person{Name: access.OIDC, Teams: teams}
+	viewableGroups, viewsAll := access.Views(u.table, unnamedLogin)
+	givesAccess := viewsAll || len(viewableGroups) > 0
 	if !givesAccess || len(u.credentials.GetLoginServers()) == 0 {
 		return nil
 	}
@@ -168,13 +170,8 @@ func (u revokedUser) joinTokenWarnings(tokens []*catalogv1.JoinToken, now time.T
 func (u revokedUser) certificateWarnings() (warnings []string) {
 	namesByKind := map[string][]string{}
 	for _, joined := range u.credentials.GetJoins() {
-		// The audit log has "site NAME" as the user when a site has joined.
-		kind := "user"
-		name, isSite := strings.CutPrefix(joined.GetUser(), "site ")
-		if isSite {
-			kind = "site"
-		}
-		isRevokedNow := !isSite && name == u.name
+		kind, name := whoJoined(joined)
+		isRevokedNow := kind == "user" && name == u.name
 		if !isRevokedNow && u.hasInvited(name, joined) {
 			namesByKind[kind] = append(namesByKind[kind], name)
 		}
@@ -190,6 +187,14 @@ func (u revokedUser) certificateWarnings() (warnings []string) {
 			"if %[2]s may have the key of one, run: fanoutctl ca revoke %[1]s NAME", kind, u.name, list))
 	}
 	return warnings
+}
+
+// whoJoined returns who has joined according to an entry of the audit log. kind is "user" or "site".
+func whoJoined(joined *adminv1.CallsResponse) (kind, name string) {
+	if site, isSite := strings.CutPrefix(joined.GetUser(), "site "); isSite {
+		return "site", site
+	}
+	return "user", joined.GetUser()
 }
 
 // hasInvited reports whether a join may have used a token that the person created for name. The token must be
@@ -213,32 +218,37 @@ func (u revokedUser) hasInvited(name string, joined *adminv1.CallsResponse) bool
 // that invalidate the secret.
 func (u revokedUser) pullSecretWarnings() (warnings []string) {
 	for _, account := range pull.TableOf(u.table).Accounts {
-		rotate := "fanoutctl pull-account rotate " + phrase.ShellQuote(account.GetName())
-		secrets := account.GetSecrets()
-
-		// An account has two secrets during a rotation, and the second is the new one. If the person created
-		// the new secret, the rotation must be aborted.
-		var steps []string
-		if len(secrets) == 2 && u.hasName(secrets[1].GetCreatedBy()) {
-			steps = append(steps, rotate+" --abort")
-			secrets = secrets[:1]
-		}
-
-		// If the person created the old secret, a rotation must replace it. With a single secret, no rotation
-		// is in progress, so one must be started first.
-		if len(secrets) > 0 && u.hasName(secrets[0].GetCreatedBy()) {
-			if len(secrets) == 1 {
-				steps = append(steps, rotate)
-			}
-			steps = append(steps, "give your clusters the new secret", rotate+" --finish")
-		}
-
-		if len(steps) > 0 {
+		if steps := u.stepsToEndSecrets(account); len(steps) > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s created a secret of the pull account %s; to end it: %s",
 				u.name, account.GetName(), strings.Join(steps, ", then ")))
 		}
 	}
 	return warnings
+}
+
+// stepsToEndSecrets returns the steps that invalidate the secrets which the person created for a pull account.
+// An account has one secret. During a rotation it has two: the old one, and then the new one.
+func (u revokedUser) stepsToEndSecrets(account *catalogv1.PullAccount) (steps []string) {
+	secrets := account.GetSecrets()
+	isRotating := len(secrets) > 1
+	createdOld := len(secrets) > 0 && u.hasName(secrets[0].GetCreatedBy())
+	createdNew := len(secrets) == 2 && u.hasName(secrets[1].GetCreatedBy())
+	rotate := "fanoutctl pull-account rotate " + phrase.ShellQuote(account.GetName())
+
+	// Aborting the rotation ends the new secret.
+	if createdNew {
+		steps = append(steps, rotate+" --abort")
+		isRotating = false
+	}
+
+	// Only a finished rotation ends the old secret.
+	if createdOld {
+		if !isRotating {
+			steps = append(steps, rotate)
+		}
+		steps = append(steps, "give your clusters the new secret", rotate+" --finish")
+	}
+	return steps
 }
 
 // reporterWarnings warns about the reporter tokens that the person created.

@@ -22,8 +22,10 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 		return s.userWarnings(ctx, access.NameOf(id.Group, id.User))
 	}
 
+	// This agent is the leader of headquarters. If it has these keys, another member may have them, too.
 	hasKeys := s.Config.Authority.Dir != "" || s.Config.Trust.Key != ""
-	if id.Group == s.Config.Group && hasKeys {
+	isAtHeadquarters := id.Group == s.Config.Group
+	if isAtHeadquarters && hasKeys {
 		return []string{fmt.Sprintf("%s is a site of headquarters, so its disk may have the CA and the signing key; "+
 			"if somebody else can read that disk, replace both (docs/security.md#when-a-key-is-stolen)", id.Site)}
 	}
@@ -38,10 +40,14 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 // may still have such a table, since it could not get a newer one.
 func undoWarnings(before *catalog.Snapshot, id identity.ID) []string {
 	restoredAt := before.Recovery().GetFinishedAt()
+	if restoredAt == nil {
+		return nil
+	}
+
 	predatesRestore := func(r *catalogv1.Revocation) bool {
 		return r.GetId() == id.String() && r.GetAt().AsTime().Before(restoredAt.AsTime())
 	}
-	if restoredAt == nil || !slices.ContainsFunc(before.Access().GetRevocations(), predatesRestore) {
+	if !slices.ContainsFunc(before.Access().GetRevocations(), predatesRestore) {
 		return nil
 	}
 
@@ -56,7 +62,8 @@ func (s *GroupHandlers) removalWarnings(site string) []string {
 	revoked := slices.ContainsFunc(s.Node.Catalog().Access().GetRevocations(), func(r *catalogv1.Revocation) bool {
 		return r.GetId() == id.String()
 	})
-	if revoked || s.Config.TLS.Cert == "" {
+	usesCertificates := s.Config.TLS.Cert != ""
+	if revoked || !usesCertificates {
 		return nil
 	}
 

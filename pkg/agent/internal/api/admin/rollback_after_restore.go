@@ -26,17 +26,7 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 		ref := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 		digest := item.GetTarget().GetDigest()
 		rec, _ := snap.Get(ref)
-		currentDigest := catalog.TagDigest(rec)
-
-		// A later release is known in three ways:
-		//
-		//   - r is final (Settled), and the record has another image that was chosen before the restore.
-		//   - The record is undecided: the restore has found several possible images, and nobody has chosen one.
-		//   - A site has an image that is newer than the backup.
-		hasOtherImage := currentDigest != "" && currentDigest != digest
-		wasReplacedBeforeRestore := r.GetSettled() && hasOtherImage && history.IsRestored(rec, currentDigest)
-		isNewerAtASite := history.IsRestored(rec, digest) && s.siteHasNewerImage(rec)
-		if wasReplacedBeforeRestore || recovery.IsUndecided(rec) || isNewerAtASite {
+		if s.hasLaterRelease(history, r, rec, digest) {
 			return status.Errorf(codes.FailedPrecondition, "rollout %s is from the backup of headquarters, and %s has changed "+
 				"since; promote the image that you want, such as this rollout's: fanoutctl promote %s@%s --as %s",
 				r.GetId(), ref, ref.Repository, digest, ref.Tag)
@@ -45,16 +35,43 @@ func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
 	return nil
 }
 
+// hasLaterRelease reports whether there are signs that a tag got another image between the rollout r and the
+// restore. rec is the tag's record, and rolledOut is the digest that r has given it.
+func (s *RolloutHandlers) hasLaterRelease(
+	history recovery.History, r *catalogv1.Rollout, rec *catalogv1.Record, rolledOut string,
+) bool {
+	// The restore has found several possible images for the tag, and nobody has chosen one.
+	if recovery.IsUndecided(rec) {
+		return true
+	}
+
+	// The rollout is final, and the tag has another image, which was chosen before the restore.
+	current := catalog.TagDigest(rec)
+	hasOtherImage := current != "" && current != rolledOut
+	if r.GetSettled() && hasOtherImage && history.IsRestored(rec, current) {
+		return true
+	}
+
+	// The rollout's image was chosen before the restore, and a site has a newer one.
+	return history.IsRestored(rec, rolledOut) && s.siteHasNewerImage(rec)
+}
+
 // siteHasNewerImage reports whether some site has an image under the record's tag that is newer than the
 // backup. An image that the record already contains does not count.
 func (s *RolloutHandlers) siteHasNewerImage(rec *catalogv1.Record) bool {
 	ref := catalog.RefOf(rec)
 	health := s.Node.Health(ref)
 	for _, h := range health.Sites {
+		// A site that keeps such an image reports the ref as pending, with this cause and the image's digest.
 		pending := health.Pending(h.GetSite(), ref)
-		isSitesImage := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == pending.GetDigest() }
-		isNewer := causes.Exact(pending.GetTrouble()) == cause.NewerThanBackup && pending.GetDigest() != ""
-		if isNewer && !slices.ContainsFunc(catalog.Content(rec), isSitesImage) {
+		if causes.Exact(pending.GetTrouble()) != cause.NewerThanBackup || pending.GetDigest() == "" {
+			continue
+		}
+
+		isInRecord := slices.ContainsFunc(catalog.Content(rec), func(image catalog.Target) bool {
+			return image.Descriptor.GetDigest() == pending.GetDigest()
+		})
+		if !isInRecord {
 			return true
 		}
 	}

@@ -54,28 +54,40 @@ func (s *RolloutHandlers) Rollouts(
 	// Only headquarters stores the rollouts. A group below can derive a regional list from its records and its
 	// sites' reports.
 	if req.GetRegional() && req.GetId() == "" && !s.Config.Headquarters() {
-		listRegional := s.Overview.RegionalRollouts()
-		return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
-			adminv1.AdminServiceClient.Rollouts,
-			func(string) error {
-				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: listRegional()})
-			})
+		return s.serveRegionalRollouts(req, stream, actor)
 	}
 
 	if err := s.requireHeadquarters("ask for rollouts"); err != nil {
 		return err
 	}
 	return route.StreamAtLeader(s.Router, actor, route.ReadCatalog, req, stream, adminv1.AdminServiceClient.Rollouts,
-		func() error {
-			// Repeat sends once or, for a watch, again after each change.
-			const noPeriodicRefresh = 0
-			return s.Router.Repeat(ctx, req.GetWatch(), noPeriodicRefresh, func() error {
-				if req.GetId() == "" {
-					return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
-				}
-				return s.sendRollout(ctx, req, stream)
-			})
+		func() error { return s.serveStoredRollouts(ctx, req, stream) })
+}
+
+// serveRegionalRollouts sends the rollouts as a group below headquarters sees them.
+func (s *RolloutHandlers) serveRegionalRollouts(
+	req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse], actor string,
+) error {
+	listRegional := s.Overview.RegionalRollouts()
+	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
+		adminv1.AdminServiceClient.Rollouts,
+		func(string) error {
+			return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: listRegional()})
 		})
+}
+
+// serveStoredRollouts runs at the leader of headquarters. It sends the answer once or, for a watch, again after
+// each change.
+func (s *RolloutHandlers) serveStoredRollouts(
+	ctx context.Context, req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
+) error {
+	const noPeriodicRefresh = 0
+	return s.Router.Repeat(ctx, req.GetWatch(), noPeriodicRefresh, func() error {
+		if req.GetId() == "" {
+			return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
+		}
+		return s.sendRollout(ctx, req, stream)
+	})
 }
 
 // sendRollout sends the current details of the rollout whose ID is in the request.
@@ -130,34 +142,11 @@ func (s *RolloutHandlers) steerRollout(
 ) (*adminv1.SteerRolloutResponse, error) {
 	current := s.Node.Catalog().Rollout(req.GetId())
 	if current == nil {
-		return s.steerArchived(req)
+		return s.steerArchived(req) // Rollout does not find the rollouts that are archived.
 	}
-
-	// Some verbs have requirements that package guard has not checked before the call.
-	if req.GetVerb() == catalog.SteerContinue && s.Node.Catalog().Level() < feature.FlexibleRollouts {
-		return nil, promotion.UpgradeRequired("continue past a check, a window or failures")
+	if err := s.checkSteerVerb(ctx, req, current); err != nil {
+		return nil, err
 	}
-	if req.GetVerb() == catalog.SteerApprove || req.GetVerb() == catalog.SteerContinue {
-		if err := guard.AllowApproval(ctx, current); err != nil {
-			return nil, err
-		}
-	}
-
-	// A rollback that overrides the freezes of its groups needs more rights. Past names what to override.
-	if req.GetVerb() == catalog.SteerRollback && req.GetPast() == catalog.PastFreezes {
-		if err := s.checkMayPassFreezes(ctx, current); err != nil {
-			return nil, err
-		}
-	}
-
-	// Only the first rollback is checked for a lost release. UndoneOf is nil until the rollout has been rolled
-	// back.
-	if req.GetVerb() == catalog.SteerRollback && catalog.UndoneOf(current) == nil {
-		if err := s.checkNoLostRelease(current); err != nil {
-			return nil, err
-		}
-	}
-
 	verb, err := s.verbAfterLostApproval(ctx, current, req.GetVerb())
 	if err != nil {
 		return nil, err
@@ -173,8 +162,7 @@ func (s *RolloutHandlers) steerRollout(
 	change := &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: steer}}
 	unchangedReason, err := s.Node.ChangeOrReason(ctx, actor, change)
 	if errors.Is(err, catalog.ErrInvalid) && slices.Contains(steerVerbs, req.GetVerb()) {
-		// For a known verb, ErrInvalid is reported as a failed precondition. Only an unknown verb is reported
-		// as an invalid argument.
+		// changeStatus would report an invalid argument, but that is right only for an unknown verb.
 		return nil, status.Error(codes.FailedPrecondition, status.Convert(changeStatus(err)).Message())
 	}
 	if err != nil {
@@ -190,22 +178,53 @@ func (s *RolloutHandlers) steerRollout(
 	}, nil
 }
 
+// checkSteerVerb checks those requirements of a request's verb that the access check before the call has not
+// covered. r is the rollout to steer.
+func (s *RolloutHandlers) checkSteerVerb(ctx context.Context, req *adminv1.SteerRolloutRequest, r *catalogv1.Rollout) error {
+	switch req.GetVerb() {
+	case catalog.SteerApprove:
+		return guard.AllowApproval(ctx, r)
+
+	case catalog.SteerContinue:
+		if s.Node.Catalog().Level() < feature.FlexibleRollouts {
+			return promotion.UpgradeRequired("continue past a check, a window or failures")
+		}
+		return guard.AllowApproval(ctx, r)
+
+	case catalog.SteerRollback:
+		overridesFreezes := req.GetPast() == catalog.PastFreezes
+		if overridesFreezes {
+			if err := s.checkMayPassFreezes(ctx, r); err != nil {
+				return err
+			}
+		}
+
+		// After a restore of headquarters, r may only seem to be the last release.
+		isFirstRollback := catalog.UndoneOf(r) == nil
+		if isFirstRollback {
+			return s.checkNoLostRelease(r)
+		}
+	}
+	return nil
+}
+
 // verbAfterLostApproval returns the verb to propose to the catalog, which is usually verb itself.
 //
 // The exception is a paused rollout whose approver has lost the role to approve. That rollout continues only
 // with a new approval. So both approve and resume require a caller who may approve, and both are proposed as
 // resume.
 func (s *RolloutHandlers) verbAfterLostApproval(ctx context.Context, r *catalogv1.Rollout, verb string) (string, error) {
-	why := rollout.LostApproval(s.Node.Catalog().Access(), s.Config.Group, r)
-	needsNewApproval := why != "" && r.GetPhase() == catalog.RolloutPaused
+	whyLost := rollout.LostApproval(s.Node.Catalog().Access(), s.Config.Group, r)
+	needsNewApproval := whyLost != "" && r.GetPhase() == catalog.RolloutPaused
 	continuesRollout := verb == catalog.SteerApprove || verb == catalog.SteerResume
 	if !needsNewApproval || !continuesRollout {
 		return verb, nil
 	}
 
-	if guard.Allow(ctx, rollout.Action(access.Approve, r.GetItems())) != nil ||
-		guard.AllowApproval(ctx, r) != nil {
-		return "", status.Errorf(codes.PermissionDenied, "rollout %s: %s", r.GetId(), why)
+	hasApproverRole := guard.Allow(ctx, rollout.Action(access.Approve, r.GetItems())) == nil
+	mayApprove := hasApproverRole && guard.AllowApproval(ctx, r) == nil
+	if !mayApprove {
+		return "", status.Errorf(codes.PermissionDenied, "rollout %s: %s", r.GetId(), whyLost)
 	}
 	return catalog.SteerResume, nil
 }
