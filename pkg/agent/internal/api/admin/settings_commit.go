@@ -23,9 +23,9 @@ import (
 // commit prepares a change of the settings and proposes it to the catalog. It starts again after
 // catalog.ErrConflict, which means that the settings have changed since the change was prepared.
 //
-// Calls of commit are serialized, so ErrConflict can come only from a change by another leader, or from a
-// revocation. Below the level feature.ApplySettings, the catalog does not detect concurrent changes, and only
-// the serialization prevents them from being lost.
+// Calls of commit run one at a time. Until all agents support feature.ApplySettings, the catalog does not detect
+// concurrent changes, and this alone keeps them from being lost. A conflict can still come from a change by
+// another leader, or from a revocation.
 func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
 	if err := s.Turn.Lock(ctx); err != nil {
 		return nil, status.FromContextError(err).Err()
@@ -63,36 +63,43 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 // applied documents replace those copies, even if the documents have not changed at headquarters. If
 // confirmAfterRestore fails, the groups keep their copies until the call is repeated.
 func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
-	const wholeKind = "" // As the name of a setting, this confirms all settings of the kind.
+
 	for tries := 0; ; tries++ {
 		before := s.Node.Catalog().Access()
-		next := proto.CloneOf(before)
-		if req.GetAccess() != nil {
-			recovery.Confirm(next, recovery.Roles, wholeKind)
-		}
-		prunesGivenGroups := req.GetPrune() && len(req.GetGroups()) > 0
-		if req.GetPruneAll() || prunesGivenGroups {
-			// With pruning, the request also decides about the documents that it omits.
-			recovery.Confirm(next, recovery.Groups, wholeKind)
-		}
-		for _, doc := range req.GetGroups() {
-			recovery.Confirm(next, recovery.Groups, doc.GetName())
-		}
+		next := withConfirmations(before, req)
 		if proto.Equal(before, next) {
 			return nil
 		}
 
 		restore := &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}
 		change := &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{RestoreAccess: restore}}
-		// The change is proposed in the name of the person who last changed the table, not in the caller's name.
+		// The table keeps its author, so the change is proposed in that person's name and not in the caller's.
 		err := s.Node.Change(ctx, before.GetChangedBy(), change)
-		if !errors.Is(err, catalog.ErrConflict) {
-			return err
+		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
+			continue
 		}
-		if !wait.Sleep(ctx, reconciler.ChangedWait(s.Env, tries)) {
-			return err
-		}
+		return err
 	}
+}
+
+// withConfirmations returns a copy of an access table in which the documents of a request are marked as confirmed.
+// recovery.Confirm sets no mark unless headquarters was restored.
+func withConfirmations(table *catalogv1.Access, req *adminv1.ApplySettingsRequest) *catalogv1.Access {
+	const wholeKind = "" // As the name of a setting, this confirms all settings of the kind.
+	marked := proto.CloneOf(table)
+	if req.GetAccess() != nil {
+		recovery.Confirm(marked, recovery.Roles, wholeKind)
+	}
+
+	// To prune is to delete the documents that the request omits. So the request decides about those, too.
+	prunesGroups := req.GetPruneAll() || (req.GetPrune() && len(req.GetGroups()) > 0)
+	if prunesGroups {
+		recovery.Confirm(marked, recovery.Groups, wholeKind)
+	}
+	for _, doc := range req.GetGroups() {
+		recovery.Confirm(marked, recovery.Groups, doc.GetName())
+	}
+	return marked
 }
 
 // recordEvents records an event for each change of a draft that was committed.
@@ -115,7 +122,7 @@ func (s *SettingsHandlers) recordEvents(draft *catalog.SettingsDraft, actor stri
 		case *catalogv1.Change_SetAccess:
 			s.Events.Normal("AccessSet", noRef, phrase.Count(len(after.Access().GetBindings()), "binding")+" and "+
 				phrase.Count(len(after.Access().GetGrants()), "grant")+", by "+actor)
-			return // the roles come last, and get only one event even if they take two changes
+			return // The roles come last, and get only one event even if they take two changes.
 		}
 	}
 }

@@ -78,25 +78,15 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 
 	change := &settingsChange{before: snap, draft: snap.DraftSettings(actor)}
 
-	// Budgets and plans select groups by their labels, so they are checked with the new Group documents.
+	// groups has the new Group documents. It stays nil only if they do not change, so a request that removes all
+	// of them gets an empty list.
 	var groups *catalogv1.GroupConfigs
 	if req.GetGroups() != nil {
 		groups = cmp.Or(req.GetGroups().GetConfigs(), &catalogv1.GroupConfigs{})
 	}
 
-	// Each step adds one kind of settings to the draft, and does nothing if the request does not change that kind.
-	steps := []func() error{
-		func() error { return s.draftGroups(change, groups) },
-		func() error { return s.draftProjects(ctx, change, groups) },
-		func() error { return s.draftBudgets(change, req.GetBudgets(), groups) },
-		func() error { return s.draftPolicies(change, req.GetPolicies()) },
-		func() error { return s.draftPlans(change, req.GetPlans(), groups) },
-		func() error { return s.draftAccess(ctx, change, req.GetAccess(), actor) },
-	}
-	for _, step := range steps {
-		if err := step(); err != nil {
-			return nil, asStatus(err)
-		}
+	if err := s.draftAllKinds(ctx, change, req, groups, actor); err != nil {
+		return nil, asStatus(err)
 	}
 
 	if groups != nil {
@@ -107,11 +97,36 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	return change, nil
 }
 
+// draftAllKinds adds each kind of settings to the draft. A step does nothing if the request does not change its
+// kind. Budgets and plans select groups by their labels, so they are checked with the new Group documents.
+func (s *SettingsHandlers) draftAllKinds(
+	ctx context.Context, c *settingsChange, req *adminv1.CheckSettingsRequest, groups *catalogv1.GroupConfigs, actor string,
+) error {
+	if err := s.draftGroups(c, groups); err != nil {
+		return err
+	}
+	if err := s.draftProjects(ctx, c, groups); err != nil {
+		return err
+	}
+	if err := s.draftBudgets(c, req.GetBudgets(), groups); err != nil {
+		return err
+	}
+	if err := s.draftPolicies(c, req.GetPolicies()); err != nil {
+		return err
+	}
+	if err := s.draftPlans(c, req.GetPlans(), groups); err != nil {
+		return err
+	}
+	return s.draftAccess(ctx, c, req.GetAccess(), actor)
+}
+
 // warnOfRemovedProtections adds a warning for each protection that a change removes, such as a required
 // approval.
 func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 	before := c.before
 	after := c.draft.Result()
+
+	// The catalog lists only the groups below, so headquarters is added.
 	headquarters := &catalogv1.Group{Path: s.Config.Group, Own: groupconfig.Own(before.Settings())}
 	groups := slices.AppendSeq([]*catalogv1.Group{headquarters}, before.Groups())
 
@@ -252,6 +267,7 @@ func (s *SettingsHandlers) draftPolicies(c *settingsChange, req *adminv1.SetPoli
 		return err
 	}
 
+	// A fault that the stored policies already have must not block a change of other policies.
 	found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies())
 	if len(found) > 0 {
 		return status.Error(codes.InvalidArgument, faults.Join(found))
@@ -314,7 +330,8 @@ func (s *SettingsHandlers) draftAccess(
 // no longer be an admin. The roles are the table's bindings. A table without bindings is "open": every user
 // has every role.
 func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalogv1.Access, actor string) error {
-	if faults.GrantsOnly(next) != nil && !access.Open(current) {
+	hasGrantsOnly := faults.GrantsOnly(next) != nil
+	if hasGrantsOnly && !access.Open(current) {
 		return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
 			"table, so everybody with a user certificate would have every role; add the %s that "+
 			"'fanoutctl get access -o yaml' shows, or use --force", phrase.Count(len(current.GetBindings()), "binding"))
@@ -327,9 +344,10 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, current, next *catalo
 		return s.checkAnAdminStays(current, next)
 	}
 
+	// Prefer the guard's description of the caller, which includes the caller's teams.
 	person := access.Person{Name: actor}
-	if c, ok := guard.From(ctx); ok {
-		person = c.Person
+	if caller, ok := guard.From(ctx); ok {
+		person = caller.Person
 	}
 	if access.Check(next, person, access.Action{Verb: access.Administer, Group: s.Config.Group}) != nil {
 		return status.Errorf(codes.FailedPrecondition, "%s would no longer be an admin, and could not change "+
@@ -352,18 +370,18 @@ func (s *SettingsHandlers) checkAnAdminStays(current, next *catalogv1.Access) er
 	hasCurrentAdmin := false
 	for _, name := range names {
 		person := access.Person{Name: name, Teams: teams}
-		if access.Check(current, person, administer) != nil {
-			// This person is not an admin now.
+		isAdminNow := access.Check(current, person, administer) == nil
+		if !isAdminNow {
 			continue
 		}
-		if access.Check(next, person, administer) == nil {
-			// This admin stays.
+		staysAdmin := access.Check(next, person, administer) == nil
+		if staysAdmin {
 			return nil
 		}
 		hasCurrentAdmin = true
 	}
 
-	// Without any current admin, the roles are applied through the socket, which needs no role.
+	// Without any current admin, the roles are applied through the agent's local socket, which needs no role.
 	if !hasCurrentAdmin {
 		return nil
 	}

@@ -35,61 +35,81 @@ func (x subject) String() string { return x.kind + "/" + x.name }
 // nothing, the error suggests similar names. If it matches several subjects, the error lists the unambiguous
 // form of each.
 func findSubject(ctx context.Context, o *overview.Overview, health tree.HealthView, name string) (subject, error) {
-	exists := map[string]func(string) bool{
-		kindGroup: func(n string) bool { return slices.Contains(overview.GroupNames(health), n) },
-		kindSite:  func(n string) bool { return overview.FindSite(health, n) != nil },
-		kindRef: func(n string) bool {
-			_, ok := o.FindRef(n)
-			return ok
-		},
-	}
-
 	// Try the whole name as each kind, and then as "KIND/NAME". Both can match, since the names of groups and
 	// refs may contain slashes.
+	candidates := []subject{{kindGroup, name}, {kindSite, name}, {kindRef, name}}
+	if kind, rest, hasSlash := strings.Cut(name, "/"); hasSlash {
+		candidates = append(candidates, subject{kind, rest})
+	}
+
 	var found []subject
-	for _, kind := range []string{kindGroup, kindSite, kindRef} {
-		if exists[kind](name) {
-			found = append(found, subject{kind, name})
+	for _, x := range candidates {
+		if x.exists(o, health) {
+			found = append(found, x)
 		}
 	}
-	kind, rest, hasSlash := strings.Cut(name, "/")
-	if hasSlash && exists[kind] != nil && exists[kind](rest) {
-		found = append(found, subject{kind, rest})
+	if len(found) == 0 {
+		return subject{}, unknownSubjectError(ctx, o, health, name)
+	}
+	if len(found) > 1 {
+		return subject{}, ambiguousSubjectError(name, found)
 	}
 
-	switch len(found) {
-	case 1:
-		if found[0].kind == kindRef {
-			ref, _ := o.FindRef(found[0].name)
-			found[0].name = ref.String()
-		}
-		return found[0], nil
-	case 0:
-		// Suggest only refs that the caller may view.
-		callerRegion := guard.RegionOf(ctx)
-		refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool {
-			return !callerRegion.SubscribesTo(pasted.Parse(ref).FullRepository())
-		})
-		const allGroups = ""
-		names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, allGroups), refs)
-		return subject{}, status.Error(codes.NotFound, overview.UnknownName("group, site or ref", name, names,
-			"'fanoutctl tree' and 'fanoutctl images' list them")+o.WhyIncomplete())
+	// A ref can be written in several ways, so return the catalog's spelling.
+	match := found[0]
+	if match.kind == kindRef {
+		ref, _ := o.FindRef(match.name)
+		match.name = ref.String()
 	}
+	return match, nil
+}
 
+// exists reports whether the subject is known here. It returns false for an invalid kind.
+func (x subject) exists(o *overview.Overview, health tree.HealthView) bool {
+	switch x.kind {
+	case kindGroup:
+		return slices.Contains(overview.GroupNames(health), x.name)
+	case kindSite:
+		return overview.FindSite(health, x.name) != nil
+	case kindRef:
+		_, isKnown := o.FindRef(x.name)
+		return isKnown
+	}
+	return false
+}
+
+// unknownSubjectError returns the error for a name that matches nothing. It suggests similar names, but only
+// refs that the caller may view.
+func unknownSubjectError(ctx context.Context, o *overview.Overview, health tree.HealthView, name string) error {
+	callerRegion := guard.RegionOf(ctx)
+	refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool {
+		return !callerRegion.SubscribesTo(pasted.Parse(ref).FullRepository())
+	})
+
+	const allGroups = ""
+	names := slices.Concat(overview.GroupNames(health), overview.SiteNames(health, allGroups), refs)
+	message := overview.UnknownName("group, site or ref", name, names, "'fanoutctl tree' and 'fanoutctl images' list them")
+	return status.Error(codes.NotFound, message+o.WhyIncomplete())
+}
+
+// ambiguousSubjectError returns the error for a name that matches several subjects.
+func ambiguousSubjectError(name string, matches []subject) error {
 	var spellings []string
-	for _, x := range found {
+	for _, x := range matches {
 		spellings = append(spellings, x.String())
 	}
-	return subject{}, status.Errorf(codes.InvalidArgument, "%q has several meanings; write one of: %s", name,
+	return status.Errorf(codes.InvalidArgument, "%q has several meanings; write one of: %s", name,
 		strings.Join(spellings, ", "))
 }
 
-// checkAccess returns an error unless the subject is in the region that the caller may view, or the caller may
-// view everything.
+// checkAccess returns an error unless the subject is in the caller's region, which is the part of the tree that
+// the caller may view, or the caller may view everything.
 func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error {
 	callerRegion := guard.RegionOf(ctx)
-	isInRegion := callerRegion.Has(x.name)
+	isInRegion := false
 	switch x.kind {
+	case kindGroup:
+		isInRegion = callerRegion.Has(x.name)
 	case kindSite:
 		isInRegion = callerRegion.Has(overview.FindSite(health, x.name).GetGroup())
 	case kindRef:
@@ -99,5 +119,6 @@ func (x subject) checkAccess(ctx context.Context, health tree.HealthView) error 
 	if isInRegion {
 		return nil
 	}
-	return guard.Allow(ctx, access.Action{Verb: access.View}) // fails unless the caller may view everything
+	viewEverything := access.Action{Verb: access.View}
+	return guard.Allow(ctx, viewEverything)
 }

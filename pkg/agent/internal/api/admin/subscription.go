@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -39,7 +38,8 @@ func atSubscriber[Req, Res any](
 	group = strings.TrimRight(group, "/")
 	switch {
 	case group != "" && group != s.Config.Group:
-		return atGroupBelow(ctx, s, actor, "decide about the deletions of", group, req, call, func(*Res) {})
+		leaveResponseAsIs := func(*Res) {}
+		return atGroupBelow(ctx, s, actor, "decide about the deletions of", group, req, call, leaveResponseAsIs)
 	case s.Config.Headquarters():
 		return nil, status.Errorf(codes.InvalidArgument, "%s is headquarters, and keeps all tags; name a group below it, "+
 			"or leave out --group", group)
@@ -52,27 +52,26 @@ func atSubscriber[Req, Res any](
 // waitingSubscriptions returns the changes of subscriptions that wait for approval, in this group and in the
 // groups below that have reported one. It lists each group at most once.
 func (s *CatalogHandlers) waitingSubscriptions() (waiting []*adminv1.WaitingSubscription) {
-	add := func(group string, condition *treev1.Trouble) {
-		if causes.Exact(condition) != cause.SubscriptionWaits {
-			return
-		}
-		if slices.ContainsFunc(waiting, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
-			return
-		}
-		waiting = append(waiting, &adminv1.WaitingSubscription{
-			Group:   group,
-			Summary: condition.GetSummary(),
-			Mend:    condition.GetMend(),
-		})
+	// A condition describes such a change, and is nil if none waits. This group computes its own.
+	own := causes.SubscriptionWaits(s.Desired.SubscriptionLoss())
+	if causes.Exact(own) == cause.SubscriptionWaits {
+		waiting = append(waiting, newWaitingSubscription(s.Config.Group, own))
 	}
 
-	add(s.Config.Group, causes.SubscriptionWaits(s.Desired.SubscriptionLoss()))
+	isHandled := map[string]bool{s.Config.Group: true}
 	for _, h := range s.Node.Health().Sites {
-		if h.GetGroup() != s.Config.Group {
-			add(h.GetGroup(), problem.Condition(h, cause.SubscriptionWaits))
+		reported := problem.Condition(h, cause.SubscriptionWaits)
+		if causes.Exact(reported) == cause.SubscriptionWaits && !isHandled[h.GetGroup()] {
+			isHandled[h.GetGroup()] = true
+			waiting = append(waiting, newWaitingSubscription(h.GetGroup(), reported))
 		}
 	}
 	return waiting
+}
+
+// newWaitingSubscription describes the waiting change of a group's subscription, and how to resolve it.
+func newWaitingSubscription(group string, condition *treev1.Trouble) *adminv1.WaitingSubscription {
+	return &adminv1.WaitingSubscription{Group: group, Summary: condition.GetSummary(), Mend: condition.GetMend()}
 }
 
 // subscriptionDeletions returns one page of the tags that the waiting change of this group's subscription
@@ -91,7 +90,7 @@ func (s *CatalogHandlers) subscriptionDeletions(
 		return resp, nil
 	}
 
-	var last catalog.Ref
+	var last catalog.Ref // the last ref that was listed, at first that of the previous page
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
 	for record := range s.Desired.WouldRemove(snap, last) {
 		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit {
@@ -117,9 +116,10 @@ func (s *CatalogHandlers) allowSubscription(
 	group := s.Config.Group
 	snap := s.Node.Catalog()
 
-	coversWholeGroup := req.GetAll() || req.GetGroup() != ""
+	namesWholeGroup := req.GetAll() || req.GetGroup() != ""
+	allowsWholeChange := namesWholeGroup && len(req.GetRefs()) == 0
 	switch {
-	case len(req.GetRefs()) > 0 || !coversWholeGroup:
+	case !allowsWholeChange:
 		return nil, status.Errorf(codes.FailedPrecondition, "group %s is not headquarters, so only its changed subscription "+
 			"can be allowed here, and only as a whole; run fanoutctl deletions allow --group %[1]s, or name the refs at "+
 			"an agent of headquarters", group)

@@ -51,21 +51,8 @@ func (s *AccessHandlers) CreateToken(
 func (s *AccessHandlers) createToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
 ) (*adminv1.CreateTokenResponse, error) {
-	if s.Identity == nil {
-		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
-	}
-
-	// Check that headquarters has a usable certificate authority. Issuer.Authority loads this agent's own, but
-	// another member's may do. So an error ends the call only in two cases:
-	//   - The authority is not valid yet, and the clock is trusted.
-	//   - The catalog lists no authority, so no other member has one either.
-	_, err := s.Issuer.Authority(ctx)
-	if errors.Is(err, identity.ErrNotYetValid) && s.Env.ClockDoubt() == nil {
-		return nil, status.Errorf(codes.FailedPrecondition, "no site can join yet (%v); %s", err, setup.FixEarlyAuthority)
-	}
-	if err != nil && s.Node.Catalog().Access().GetAuthority() == nil {
-		return nil, status.Error(codes.FailedPrecondition, "no agent of headquarters has an authority: set authority.dir in the "+
-			"configuration of one, to the directory of 'fanoutctl ca init'")
+	if err := s.checkCanIssueCertificates(ctx); err != nil {
+		return nil, err
 	}
 
 	lifetime := defaultTokenLifetime
@@ -77,8 +64,8 @@ func (s *AccessHandlers) createToken(
 			issuer.MaxTokenValid, lifetime)
 	}
 
-	// A standby needs the feature level Recovery. The wait only gives a new leader time to learn the versions
-	// of all members, so its result is ignored.
+	// A standby, a member that can replace a lost headquarters, needs the feature level Recovery. The wait only
+	// gives a new leader time to learn the versions of all members, so its result is ignored.
 	if req.GetStandby() {
 		s.Node.WaitForLevel(ctx, feature.Recovery)
 	}
@@ -100,26 +87,61 @@ func (s *AccessHandlers) createToken(
 	token.CreatedBy = actor
 	token.EndsAt = timestamppb.New(s.Env.Now().Add(lifetime))
 	table := s.Node.Catalog().Access()
+	if err := s.storeJoinToken(ctx, table, token, actor); err != nil {
+		return nil, err
+	}
 
+	resp.Warnings = newTokenWarnings(table, token)
+	return resp, nil
+}
+
+// checkCanIssueCertificates returns an error unless some member of headquarters may have a usable certificate
+// authority.
+func (s *AccessHandlers) checkCanIssueCertificates(ctx context.Context) error {
+	usesTLS := s.Identity != nil
+	if !usesTLS {
+		return status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
+	}
+
+	_, err := s.Issuer.Authority(ctx)
+	if err == nil {
+		return nil // This agent has the authority itself.
+	}
+
+	trustsClock := s.Env.ClockDoubt() == nil
+	if errors.Is(err, identity.ErrNotYetValid) && trustsClock {
+		return status.Errorf(codes.FailedPrecondition, "no site can join yet (%v); %s", err, setup.FixEarlyAuthority)
+	}
+
+	// Another member may have the authority. The catalog then lists it.
+	if s.Node.Catalog().Access().GetAuthority() == nil {
+		return status.Error(codes.FailedPrecondition, "no agent of headquarters has an authority: set authority.dir in the "+
+			"configuration of one, to the directory of 'fanoutctl ca init'")
+	}
+	return nil
+}
+
+// storeJoinToken adds a join token to the catalog, if the access table allows its creator to create it.
+func (s *AccessHandlers) storeJoinToken(
+	ctx context.Context, table *catalogv1.Access, token *catalogv1.JoinToken, actor string,
+) error {
 	// Stamp records in the token when and by whom it was created. The token becomes void if its creator loses
 	// the right to create it.
 	issuer.Stamp(ctx, table, token, s.Env.Now())
 
 	// The member that forwarded the call may have checked it against an outdated access table.
 	if why := issuer.VoidReason(table, token); why != "" {
-		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
+		return status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
 
-	// As above, the wait only gives a new leader time to learn the feature level.
+	// The wait only gives a new leader time to learn the versions of all members, so its result is ignored.
 	s.Node.WaitForLevel(ctx, feature.Access)
 	change := &catalogv1.Change{Kind: &catalogv1.Change_AddToken{AddToken: &catalogv1.AddToken{Token: token}}}
 	if err := s.Node.Change(ctx, actor, change); err != nil && !errors.Is(err, catalog.ErrUnchanged) {
-		return nil, changeStatus(err)
+		return changeStatus(err)
 	}
 	s.Events.Normal("TokenCreated", noRef, fmt.Sprintf("%s may join %s, by %s", token.GetSite(), token.GetGroup(), actor))
-
-	resp.Warnings = newTokenWarnings(table, token)
-	return resp, nil
+	return nil
 }
 
 // newTokenWarnings returns the warning, if any, for the creator of a join token. table is the access table.
@@ -177,24 +199,30 @@ func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest)
 	}
 
 	return atHeadquarters(ctx, s.Base, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
-		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
-			now := s.Env.Now()
-			snap := s.Node.Catalog()
-			resp := &adminv1.TokensResponse{Group: s.Config.Group}
+		s.listHeadquartersTokens)
+}
 
-			resp.Tokens = slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
-				isExpired := !t.GetEndsAt().AsTime().After(now)
-				if isExpired || issuer.VoidReason(snap.Access(), t) != "" {
-					return true
-				}
-				return guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
-			})
+// listHeadquartersTokens returns the valid join tokens and the tokens of headquarters' own reporters, as far as the
+// caller may view them.
+func (s *AccessHandlers) listHeadquartersTokens(
+	ctx context.Context, _ *adminv1.TokensRequest, _ string,
+) (*adminv1.TokensResponse, error) {
+	now := s.Env.Now()
+	snap := s.Node.Catalog()
+	resp := &adminv1.TokensResponse{Group: s.Config.Group}
 
-			if guard.Allow(ctx, access.Action{Verb: access.View}) == nil {
-				resp.Reporters = s.reporterTokens()
-			}
-			return resp, nil
-		})
+	for _, t := range snap.Tokens() {
+		isValid := t.GetEndsAt().AsTime().After(now) && issuer.VoidReason(snap.Access(), t) == ""
+		if isValid && checkMayViewGroup(ctx, t.GetGroup()) == nil {
+			resp.Tokens = append(resp.Tokens, t)
+		}
+	}
+
+	mayViewEverything := guard.Allow(ctx, access.Action{Verb: access.View}) == nil
+	if mayViewEverything {
+		resp.Reporters = s.reporterTokens()
+	}
+	return resp, nil
 }
 
 // DeleteToken implements adminv1.AdminServiceServer.
