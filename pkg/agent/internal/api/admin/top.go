@@ -73,6 +73,7 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 		Group:      s.Config.Group,
 		Site:       s.Config.Site,
 		From:       progress.Source.Site,
+		FromGroup:  s.groupOfSource(progress.Source, roster),
 		Ref:        progress.Request.Repository + ":" + progress.Request.Tag,
 		Digest:     progress.Digest,
 		Size:       progress.Size,
@@ -89,23 +90,25 @@ func (s *StatusHandlers) transferOf(progress transfer.Progress, roster tree.Rost
 		result.PiecesHave = result.Pieces
 	}
 
-	// If the blob comes from a group below, the address of the source is BelowScheme followed by the path of
-	// that group.
-	below, isBelow := strings.CutPrefix(progress.Source.Addr, source.BelowScheme)
-	switch {
-	case progress.Source.Site == "": // the transfer has no source site, and so no source group
-	case isBelow:
-		result.FromGroup = below
-	case progress.Source.Upstream:
-		result.FromGroup = roster.Parent
-	default:
-		result.FromGroup = s.Config.Group
-	}
-
 	if progress.Err != nil {
 		result.Error = s.Explainer.Summarize(progress.Err)
 	}
 	return result
+}
+
+// groupOfSource returns the group of the site from which a blob is fetched, or "" if there is no such site.
+func (s *StatusHandlers) groupOfSource(from transfer.Source, roster tree.Roster) string {
+	if from.Site == "" {
+		return ""
+	}
+	// The address of a group below is BelowScheme followed by the path of that group.
+	if group, isBelow := strings.CutPrefix(from.Addr, source.BelowScheme); isBelow {
+		return group
+	}
+	if from.Upstream {
+		return roster.Parent
+	}
+	return s.Config.Group
 }
 
 // limitTop sorts the transfers of an answer by their start, and keeps the first limit of them. It adds the
@@ -147,6 +150,7 @@ func (s *StatusHandlers) gatherTop(ctx context.Context, actor string, filter top
 	ctx, cancel := route.WithTierTimeout(ctx, topTimeout)
 	defer cancel()
 
+	// The region is the part of the tree that the caller may view.
 	callerRegion := guard.RegionOf(ctx)
 	asksGroup := func(group string) bool { return filter.includesGroup(group) && callerRegion.IsOnRoute(group) }
 	asksMember := func(h *treev1.SiteHealth) bool {

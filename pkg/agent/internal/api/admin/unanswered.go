@@ -26,19 +26,20 @@ func (s *Base) whyUnanswered(site string, err error) (why, fix string) {
 	health := s.Node.SiteHealth(site)
 	next, connected := s.nextOnRoute(site, health.GetGroup())
 
-	switch {
-	case status.Code(err) == codes.Unimplemented:
+	if status.Code(err) == codes.Unimplemented {
 		return next + " runs version 0.4.0 or older",
 			fmt.Sprintf("upgrade %s; until then, run fanoutctl doctor on the machine of %s", next, site)
-	case health.GetDown() != nil:
+	}
+	if down := health.GetDown(); down != nil {
 		// The agent of the site has itself reported why it is down, and how to fix that.
-		return health.GetDown().GetSummary(), health.GetDown().GetMend()
-	case connected:
-		why = fmt.Sprintf("%s does not answer (%s)", next, wording.Of(err))
-	default:
-		why = next + " is not connected"
+		return down.GetSummary(), down.GetMend()
 	}
 
+	if connected {
+		why = fmt.Sprintf("%s does not answer (%s)", next, wording.Of(err))
+	} else {
+		why = next + " is not connected"
+	}
 	if health.GetLastContact() != nil {
 		why += "; the last contact was at " + overview.FormatTime(health.GetLastContact())
 	}
@@ -58,21 +59,26 @@ func (s *Base) nextOnRoute(site, group string) (name string, connected bool) {
 	case group == ownGroup:
 		return "the agent of " + site, true
 	case !s.Node.IsRoot():
-		return "the leader of " + ownGroup, true
+		return "the leader of " + ownGroup, true // Only the leader can reach the groups below.
 	}
 
-	// A group below is reached through a tunnel, which that group has opened to this leader. The next group is
-	// the one at the other end of the tunnel. Without a tunnel, it is the direct child on the way to the site.
-	tunnel, connected := s.Node.Toward(group)
-	if connected {
-		group = tunnel.Group
-	}
-	for !connected && grouppath.Below(grouppath.Parent(group), ownGroup) {
-		group = grouppath.Parent(group)
+	// A group below is reached through a tunnel, which that group or one above it has opened to this leader.
+	if tunnel, ok := s.Node.Toward(group); ok {
+		return s.describeLeaderOf(tunnel.Group), true
 	}
 
+	// There is no tunnel, so name the direct child that should have opened one.
+	child := group
+	for grouppath.Below(grouppath.Parent(child), ownGroup) {
+		child = grouppath.Parent(child)
+	}
+	return s.describeLeaderOf(child), false
+}
+
+// describeLeaderOf names the leader of a group below. If the group has a single site, it names that site's agent.
+func (s *Base) describeLeaderOf(group string) string {
 	if sites := overview.SiteNames(s.Node.Health(), group); len(sites) == 1 {
-		return "the agent of " + sites[0], connected
+		return "the agent of " + sites[0]
 	}
-	return "the leader of " + group, connected
+	return "the leader of " + group
 }

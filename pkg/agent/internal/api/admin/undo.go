@@ -40,57 +40,68 @@ func (s *RecordHandlers) undo(
 	if err != nil {
 		return nil, err
 	}
+	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) { return s.tryUndo(ctx, ref, actor) })
+}
 
-	return retryWhileChanged(ctx, s.Env, ref, func() (*adminv1.UndoResponse, error) {
-		rec, ok := s.Node.Catalog().Get(ref)
-		if !ok {
-			return nil, status.Errorf(codes.NotFound,
-				"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
-					"'fanoutctl images --all' lists them", ref, wording.Days(s.Node.Catalog().HoldTime()))
-		}
-		if !catalog.Tombstone(rec) && !catalog.Expired(rec) {
-			return nil, status.Errorf(codes.FailedPrecondition,
-				"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
-				ref, s.Desired.Project(rec).GetTarget().GetDigest(), rec.GetRevision())
-		}
+// tryUndo makes one attempt of undo. It returns causes.ErrChanged if the record has changed meanwhile.
+func (s *RecordHandlers) tryUndo(ctx context.Context, ref catalog.Ref, actor string) (*adminv1.UndoResponse, error) {
+	rec, err := s.recordToUndo(ref)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
+		return nil, err
+	}
 
-		// An expired record may still give different images to different groups. Project selects the one of
-		// headquarters.
-		rec = s.Desired.Project(rec)
-		if catalog.IsPurge(rec) || s.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
-			return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
-				"push another image", ref)
-		}
-		if err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest()); err != nil {
-			return nil, err
-		}
+	s.undoSignatures(ctx, rec, actor)
+	traceCtx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "" /* link */, actor,
+		func(ctx context.Context) (*catalogv1.Record, error) {
+			return s.Publisher.Undo(ctx, rec, actor)
+		})
+	if errors.Is(err, causes.ErrChanged) {
+		return nil, err
+	}
+	if err != nil {
+		return nil, s.Explainer.CallerError(ctx, ref, err)
+	}
 
-		s.undoSignatures(ctx, rec, actor)
-		traceCtx := s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-		restored, err := s.Tracer.TracePublish(traceCtx, telemetry.SpanUndo, ref, "" /* link */, actor,
-			func(ctx context.Context) (*catalogv1.Record, error) {
-				return s.Publisher.Undo(ctx, rec, actor)
-			})
-		if errors.Is(err, causes.ErrChanged) {
-			return nil, err
-		}
-		if err != nil {
-			return nil, s.Explainer.CallerError(ctx, ref, err)
-		}
+	digest := restored.GetTarget().GetDigest()
+	s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s", digest, restored.GetRevision(), actor))
 
-		s.Events.Normal("Undone", ref.String(), fmt.Sprintf("%s as revision %d, by %s",
-			restored.GetTarget().GetDigest(), restored.GetRevision(), actor))
+	// Tell the user if the restored image belongs to a release that was rolled back.
+	rolledBack := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
+	return &adminv1.UndoResponse{
+		Ref:        ref.String(),
+		Digest:     digest,
+		Revision:   restored.GetRevision(),
+		Waiting:    s.Overview.SitesWithoutImage(ref, restored),
+		RolledBack: rolledBack,
+	}, nil
+}
 
-		digest := restored.GetTarget().GetDigest()
-		rolledBack := promotion.DescribeRolledBack(s.Node.Catalog().RolledBack(digest), ref.String(), digest)
-		return &adminv1.UndoResponse{
-			Ref:        ref.String(),
-			Digest:     digest,
-			Revision:   restored.GetRevision(),
-			Waiting:    s.Overview.SitesWithoutImage(ref, restored),
-			RolledBack: rolledBack,
-		}, nil
-	})
+// recordToUndo returns the deleted or expired record of a ref, with the image that it had at headquarters. It
+// fails if there is nothing to undo, or if the image was purged.
+func (s *RecordHandlers) recordToUndo(ref catalog.Ref) (*catalogv1.Record, error) {
+	stored, ok := s.Node.Catalog().Get(ref)
+	if !ok {
+		return nil, status.Errorf(codes.NotFound,
+			"there is nothing to undo: %s is not in the catalog, which remembers a deletion for %s; "+
+				"'fanoutctl images --all' lists them", ref, wording.Days(s.Node.Catalog().HoldTime()))
+	}
+
+	// A record may give different images to different groups. Project selects the one of headquarters.
+	rec := s.Desired.Project(stored)
+	if !catalog.Tombstone(stored) && !catalog.Expired(stored) {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"there is nothing to undo: %s is not deleted; it shows %s since revision %d",
+			ref, rec.GetTarget().GetDigest(), stored.GetRevision())
+	}
+	if catalog.IsPurge(rec) || s.Node.Catalog().Purged(ref.Repository, rec.GetTarget().GetDigest()) {
+		return nil, status.Errorf(codes.FailedPrecondition, "the image of %s was purged, which can't be undone; "+
+			"push another image", ref)
+	}
+	return rec, nil
 }
 
 // jointDeletionWindow is how long before its image a signature may have been deleted, and still count as deleted
@@ -107,16 +118,20 @@ func (s *RecordHandlers) undoSignatures(ctx context.Context, image *catalogv1.Re
 			continue
 		}
 
-		ref := catalog.RefOf(rec)
-		rec := s.Desired.Project(rec)
-		err := s.checkContentExists(ctx, ref, rec.GetTarget().GetDigest())
-		if err == nil {
-			_, err = s.Publisher.Undo(ctx, rec, actor)
-		}
-		if err != nil {
-			s.Events.ReportError("SignatureNotUndone", ref.String(), "" /* prefix */, err)
+		if err := s.undoSignature(ctx, rec, actor); err != nil {
+			s.Events.ReportError("SignatureNotUndone", catalog.RefOf(rec).String(), "" /* prefix */, err)
 		}
 	}
+}
+
+// undoSignature publishes one signature again, provided that some registry still has it.
+func (s *RecordHandlers) undoSignature(ctx context.Context, stored *catalogv1.Record, actor string) error {
+	rec := s.Desired.Project(stored)
+	if err := s.checkContentExists(ctx, catalog.RefOf(stored), rec.GetTarget().GetDigest()); err != nil {
+		return err
+	}
+	_, err := s.Publisher.Undo(ctx, rec, actor)
+	return err
 }
 
 // isDeletedWithImage reports whether a registry has deleted a signature together with its image.
@@ -129,8 +144,10 @@ func isDeletedWithImage(signature, image *catalogv1.Record) bool {
 		return false // A person has unpublished the tag.
 	}
 
-	// PublishedAt is the time of the deletion.
-	return image.GetPublishedAt().AsTime().Sub(signature.GetPublishedAt().AsTime()) < jointDeletionWindow
+	// In a tombstone, PublishedAt is the time of the deletion.
+	imageDeletedAt := image.GetPublishedAt().AsTime()
+	signatureDeletedAt := signature.GetPublishedAt().AsTime()
+	return imageDeletedAt.Sub(signatureDeletedAt) < jointDeletionWindow
 }
 
 // checkContentExists returns an error unless some registry still has an image, so that it can be published
@@ -139,11 +156,7 @@ func isDeletedWithImage(signature, image *catalogv1.Record) bool {
 func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref, digest string) error {
 	var failures []string
 	if s.Registry != nil {
-		location := catalog.Ref{Repository: s.Registry.LocationOf(ref.Repository, digest), Tag: ref.Tag}
-		target, _, err := s.Content.ReadClosure(ctx, location.Repository, digest)
-		if err == nil {
-			err = s.Auditor.CheckContent(ctx, location, target)
-		}
+		err := s.checkOwnRegistryHas(ctx, ref, digest)
 		if err == nil {
 			return nil
 		}
@@ -178,4 +191,15 @@ func (s *RecordHandlers) checkContentExists(ctx context.Context, ref catalog.Ref
 	return status.Errorf(codes.FailedPrecondition,
 		"no registry that answers, at headquarters or below, still has %s of %s (%s); push it again",
 		digest, ref, strings.Join(failures, "; "))
+}
+
+// checkOwnRegistryHas returns an error unless this site's registry has all manifests and blobs of an image.
+func (s *RecordHandlers) checkOwnRegistryHas(ctx context.Context, ref catalog.Ref, digest string) error {
+	// The registry may keep the image in another repository than that of the ref.
+	location := catalog.Ref{Repository: s.Registry.LocationOf(ref.Repository, digest), Tag: ref.Tag}
+	target, _, err := s.Content.ReadClosure(ctx, location.Repository, digest)
+	if err != nil {
+		return err
+	}
+	return s.Auditor.CheckContent(ctx, location, target)
 }

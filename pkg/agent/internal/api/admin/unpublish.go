@@ -84,17 +84,17 @@ func (s *RecordHandlers) unpublish(
 		// and that still names the last image.
 		wasDeleted := catalog.Tombstone(rec)
 		if !wasDeleted {
-			// The empty origin means that a person asks for the deletion, and not that the tag has vanished
-			// from a registry.
-			rec, err = s.Publisher.Unpublish(ctx, ref, rec, "", actor)
+			const noOrigin = "" // A person asks for the deletion. The tag has not vanished from a site's registry.
+			rec, err = s.Publisher.Unpublish(ctx, ref, rec, noOrigin, actor)
 			if errors.Is(err, causes.ErrChanged) {
-				return nil, err
+				return nil, err // retryWhileChanged makes another attempt.
 			}
 			if err != nil {
 				return nil, s.Explainer.CallerError(ctx, ref, err)
 			}
 		}
 
+		// rec is a tombstone now, so its publisher and time are those of the deletion.
 		resp := &adminv1.UnpublishResponse{
 			Ref:       ref.String(),
 			Digest:    rec.GetTarget().GetDigest(),

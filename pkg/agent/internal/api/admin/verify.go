@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // Verifying a site takes two comparisons. The leader compares the site's catalog with its own, and the site compares
@@ -75,18 +76,8 @@ func (s *SiteHandlers) Verify(
 		return s.verifyHere(ctx, req, actor, stream.Send)
 	}
 
-	err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify, func() error {
-		if h := s.Node.SiteHealth(req.GetSite()); h != nil {
-			return s.verifyKnown(ctx, h, req, actor, stream.Send)
-		}
-
-		// The request names a site without a health report. Bypass verifyKnown, so that a failure is returned
-		// as an error, and not as the result "unreachable".
-		if req.GetSite() != "" {
-			return s.verifySite(ctx, req, actor, stream.Send)
-		}
-		return s.verifyAll(ctx, req, actor, stream.Send)
-	})
+	err = route.StreamAtLeader(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.Verify,
+		func() error { return s.verifyAtLeader(ctx, req, actor, stream.Send) })
 	if route.IsNoLeader(err) && !peers.Forwarded(ctx) && s.isOwnSite(req.GetSite()) {
 		// Without a leader, this site can still compare its registry with its own catalog.
 		note := &adminv1.Difference{
@@ -96,6 +87,20 @@ func (s *SiteHandlers) Verify(
 		return s.verifyHere(ctx, req, actor, withDifference(note, stream.Send))
 	}
 	return err
+}
+
+// verifyAtLeader verifies the site that a request names, or all sites.
+func (s *SiteHandlers) verifyAtLeader(ctx context.Context, req *adminv1.VerifyRequest, actor string, send sendVerify) error {
+	health := s.Node.SiteHealth(req.GetSite())
+	switch {
+	case health != nil:
+		return s.verifyKnown(ctx, health, req, actor, send)
+	case req.GetSite() == "":
+		return s.verifyAll(ctx, req, actor, send)
+	default:
+		// The named site has no report here. So a failure is an error, and not the result "unreachable".
+		return s.verifySite(ctx, req, actor, send)
+	}
 }
 
 // verifyHere compares the registry of this site with its catalog, and repairs it if the request asks for that.
@@ -165,15 +170,21 @@ func (s *SiteHandlers) verifyAll(ctx context.Context, req *adminv1.VerifyRequest
 func (s *SiteHandlers) verifyKnown(
 	ctx context.Context, health *treev1.SiteHealth, req *adminv1.VerifyRequest, actor string, send sendVerify,
 ) error {
-	var err error
 	if req.GetRepair() {
 		// The original request may name no site, so the guard has not checked the role for this site's group.
-		err = guard.Allow(ctx, access.Action{Verb: access.Operate, Group: health.GetGroup()})
+		if err := guard.Allow(ctx, access.Action{Verb: access.Operate, Group: health.GetGroup()}); err != nil {
+			return reportIfUnreachable(health, err, send)
+		}
 	}
-	if err == nil {
-		err = s.verifySite(ctx, req, actor, send)
+	if err := s.verifySite(ctx, req, actor, send); err != nil {
+		return reportIfUnreachable(health, err, send)
 	}
+	return nil
+}
 
+// reportIfUnreachable sends the result "unreachable" for a site if err means that the site can't or may not be
+// asked. It returns any other error.
+func reportIfUnreachable(health *treev1.SiteHealth, err error, send sendVerify) error {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.NotFound, codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied:
 		done := &adminv1.VerifyDone{State: "unreachable", Reason: wording.Of(err)}
@@ -216,32 +227,22 @@ func (s *SiteHandlers) compareViews(
 ) (*adminv1.Difference, error) {
 	begin := time.Now()
 	for {
-		viewCtx, cancel := context.WithTimeout(ctx, viewTimeout)
-		siteView, err := client.View(viewCtx, &adminv1.ViewRequest{Site: req.GetSite(), Within: req.GetWithin()})
-		cancel()
-		if status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil {
-			err = status.Errorf(codes.Unavailable, "%s does not answer within %s", req.GetSite(), viewTimeout)
-		}
+		siteView, err := askForView(ctx, client, req)
 		if err != nil {
 			return nil, err
 		}
 
-		// Compare only the records that the site should have. A member of this group has the whole catalog. A
-		// site in a group below has only its group's demand: the repositories that the group asks for. A
-		// partial catalog has only some records of each repository, such as the newest.
 		snap := s.Node.Catalog()
-		repositories := audit.WholeCatalog()
-		if group := siteView.GetGroup(); group != s.Config.Group {
-			g, ok := snap.Group(group)
-			if !ok {
-				return &adminv1.Difference{
-					Kind:   local.KindCatalogBehind,
-					Reason: fmt.Sprintf("group %s is not known here", group),
-				}, nil
-			}
-			repositories = g.GetDemand()
+		repositories, isKnown := s.repositoriesOfGroup(snap, siteView.GetGroup())
+		if !isKnown {
+			return &adminv1.Difference{
+				Kind:   local.KindCatalogBehind,
+				Reason: fmt.Sprintf("group %s is not known here", siteView.GetGroup()),
+			}, nil
 		}
 
+		// Compare only the records that the site should have. If its catalog is partial, those are only some records
+		// of each repository, such as the newest.
 		ownDigest := audit.ViewDigest(snap, siteView.GetGroup(), repositories, siteView.GetPartial(), req.GetWithin())
 		if ownDigest == siteView.GetView() {
 			return nil, nil
@@ -258,6 +259,31 @@ func (s *SiteHandlers) compareViews(
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// askForView returns the view of the site that a request names. It reports a site that answers too slowly as
+// unavailable.
+func askForView(
+	ctx context.Context, client adminv1.AdminServiceClient, req *adminv1.VerifyRequest,
+) (*adminv1.ViewResponse, error) {
+	viewCtx, cancel := context.WithTimeout(ctx, viewTimeout)
+	defer cancel()
+
+	siteView, err := client.View(viewCtx, &adminv1.ViewRequest{Site: req.GetSite(), Within: req.GetWithin()})
+	if status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil {
+		return nil, status.Errorf(codes.Unavailable, "%s does not answer within %s", req.GetSite(), viewTimeout)
+	}
+	return siteView, err
+}
+
+// repositoriesOfGroup returns the repositories whose records a group should have. The members of this group have
+// the whole catalog. A group below has only its demand, which is the repositories that it asks for.
+func (s *SiteHandlers) repositoriesOfGroup(snap *catalog.Snapshot, group string) (_ *catalogv1.Scope, isKnown bool) {
+	if group == s.Config.Group {
+		return audit.WholeCatalog(), true
+	}
+	below, isKnown := snap.Group(group)
+	return below.GetDemand(), isKnown
 }
 
 // describeViews describes how the catalog of a site differs from this one. own has the epoch and the revision

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"math"
 	"slices"
 
@@ -54,30 +55,14 @@ func (s *StatusHandlers) Where(
 		return err
 	}
 
-	var lastSent *adminv1.WhereResponse
+	var lastSent *adminv1.WhereResponse // the last answer, without its time
 	return route.WatchAtLeader(s.Router, actor, route.ReadSites, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Where,
 		func(noLeaderReason string) error {
-			rec, err := s.Overview.Find(stream.Context(), ref)
+			resp, err := s.whereResponse(stream.Context(), req, ref, noLeaderReason)
 			if err != nil {
 				return err
 			}
-
-			resp := s.Overview.WhereNow(stream.Context(), req, ref, rec)
-
-			// If the answer has no site of the requested group, that group may not exist. Ask the tree.
-			hasNoSitesInGroup := req.GetGroup() != "" && len(resp.GetSites()) == 0
-			if hasNoSitesInGroup && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
-				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
-			}
-
-			// NoRoot is the reason why there is no leader. It is empty if there is one.
-			resp.NoRoot = cmp.Or(noLeaderReason, resp.GetNoRoot())
-			resp.Size = s.Content.ClosureSize(rec)
-			versions := s.Overview.Versions()
-			resp.Version = versions.Of(ref, resp.GetDigest())
-			resp.HeldVersion = versions.Of(ref, resp.GetHeld())
-			versions.AddTo(ref, resp.GetSites()...)
 
 			// A watch also wakes up when another ref changes. So send the answer only if it differs from the
 			// last one in more than its time.
@@ -92,6 +77,36 @@ func (s *StatusHandlers) Where(
 		})
 }
 
+// whereResponse returns the current state of a ref at each site. noLeaderReason is why the group has no leader,
+// and is empty if it has one.
+func (s *StatusHandlers) whereResponse(
+	ctx context.Context, req *adminv1.WhereRequest, ref catalog.Ref, noLeaderReason string,
+) (*adminv1.WhereResponse, error) {
+	rec, err := s.Overview.Find(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	resp := s.Overview.WhereNow(ctx, req, ref, rec)
+
+	// If the answer has no site of the requested group, that group may not exist.
+	if group := req.GetGroup(); group != "" && len(resp.GetSites()) == 0 {
+		groupExists := len(s.Overview.Tree(group).GetGroups()) > 0
+		if !groupExists {
+			return nil, s.Overview.UnknownGroup(s.Node.Health(), group)
+		}
+	}
+
+	resp.NoRoot = cmp.Or(noLeaderReason, resp.GetNoRoot())
+	resp.Size = s.Content.ClosureSize(rec)
+
+	// Add the version of each image, so that people need not compare digests.
+	versions := s.Overview.Versions()
+	resp.Version = versions.Of(ref, resp.GetDigest())
+	resp.HeldVersion = versions.Of(ref, resp.GetHeld())
+	versions.AddTo(ref, resp.GetSites()...)
+	return resp, nil
+}
+
 // Pending implements adminv1.AdminServiceServer. It sends the refs that are not yet delivered at a site.
 func (s *StatusHandlers) Pending(
 	req *adminv1.PendingRequest, stream grpc.ServerStreamingServer[adminv1.PendingResponse],
@@ -103,27 +118,32 @@ func (s *StatusHandlers) Pending(
 
 	return route.WatchAtLeader(s.Router, actor, route.ReadStatus, req, req.GetWatch(), stream,
 		adminv1.AdminServiceClient.Pending,
-		func(string) error {
-			limit := maxPendingRefs
-			if req.GetAll() && !req.GetWatch() {
-				limit = math.MaxInt
-			}
-			refs := s.pendingRefs(req.GetSite(), limit)
+		func(string) error { return s.sendPending(req, stream.Send) })
+}
 
-			// Send the refs in batches. An empty list still gets one answer.
-			for {
-				n := min(len(refs), maxPendingRefs)
-				resp := s.Overview.Pending(req.GetSite(), refs[:n])
-				if resp == nil {
-					return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them",
-						req.GetSite())
-				}
-				if err := stream.Send(resp); err != nil || n == len(refs) {
-					return err
-				}
-				refs = refs[n:]
-			}
-		})
+// sendPending sends the refs that are pending at a site now, in batches. An empty list still gets one answer.
+func (s *StatusHandlers) sendPending(req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error) error {
+	limit := maxPendingRefs
+	if req.GetAll() && !req.GetWatch() {
+		limit = math.MaxInt
+	}
+
+	unsent := s.pendingRefs(req.GetSite(), limit)
+	for {
+		batch := unsent[:min(len(unsent), maxPendingRefs)]
+		unsent = unsent[len(batch):]
+
+		resp := s.Overview.Pending(req.GetSite(), batch)
+		if resp == nil {
+			return status.Errorf(codes.NotFound, "no site %q is known here; 'fanoutctl tree' lists them", req.GetSite())
+		}
+		if err := send(resp); err != nil {
+			return err
+		}
+		if len(unsent) == 0 {
+			return nil
+		}
+	}
 }
 
 // PendingAt returns up to maxPendingRefs refs that a site does not yet serve as it should. It returns nil if

@@ -93,38 +93,56 @@ func (s *StatusHandlers) WhyWithoutLeader(
 		AsOf: timestamppb.New(s.Env.Now()),
 		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)},
 	}
-	fix := sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
 
-	// If the question is about this site, the site can answer it, provided that it has replayed its raft log.
 	if site == s.Config.Site {
-		resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
-		if s.Node.Replayed() {
-			s.Diagnosis.Explain(resp, record, projected)
-			return resp, nil
-		}
-
-		starting := causes.New(cause.NoLeader,
-			sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
-		resp.Hops[0].State = string(states.Unknown)
-		resp.Hops[0].Trouble = starting
-		s.Diagnosis.Explain(resp, record, projected)
-		diagnose.SetAnswer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
-			ref, site, causes.Summary(starting)), starting)
+		s.explainOwnSiteAlone(resp, ref, record, projected, noLeaderReason)
 		return resp, nil
 	}
+	if err := s.explainOtherSiteAlone(resp, ref, record, noLeaderReason); err != nil {
+		return nil, err
+	}
+	return resp, nil
+}
 
-	// The question is about another site, whose state only the leader has. So all further hops are unknown.
+// explainOwnSiteAlone completes an answer about this site without a leader. The site knows its own state,
+// provided that it has replayed its raft log.
+func (s *StatusHandlers) explainOwnSiteAlone(
+	resp *adminv1.WhyResponse, ref catalog.Ref, record, projected *catalogv1.Record, noLeaderReason string,
+) {
+	fix := s.noLeaderFix()
+	resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
+	if s.Node.Replayed() {
+		s.Diagnosis.Explain(resp, record, projected)
+		return
+	}
+
+	starting := causes.New(cause.NoLeader,
+		sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
+	resp.Hops[0].State = string(states.Unknown)
+	resp.Hops[0].Trouble = starting
+	s.Diagnosis.Explain(resp, record, projected)
+	diagnose.SetAnswer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
+		ref, resp.GetSite(), causes.Summary(starting)), starting)
+}
+
+// explainOtherSiteAlone completes an answer about another site without a leader. Only the leader has the state of
+// that site, so all further hops are unknown.
+func (s *StatusHandlers) explainOtherSiteAlone(
+	resp *adminv1.WhyResponse, ref catalog.Ref, record *catalogv1.Record, noLeaderReason string,
+) error {
+	site := resp.GetSite()
 	view := s.Node.Health(ref)
 	siteHealth := overview.FindSite(view, site)
-	switch {
-	case siteHealth == nil:
-		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
-	case record == nil: // the ref may exist although this member's catalog lacks it
-		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
+	if siteHealth == nil {
+		return s.Overview.UnknownSite(view, site, "why "+ref.String())
+	}
+	if record == nil {
+		// The code is not NotFound, because the ref may exist although this member's catalog lacks it.
+		return status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
 
 	unknown := causes.New(cause.NoLeader,
-		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
+		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), s.noLeaderFix())
 	for _, g := range s.Diagnosis.Route(view, siteHealth.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{
 			Group:   g.GetGroup(),
@@ -142,7 +160,12 @@ func (s *StatusHandlers) WhyWithoutLeader(
 	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
 	diagnose.SetAnswer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
 		ref, site, sentence.Quote(noLeaderReason)), unknown)
-	return resp, nil
+	return nil
+}
+
+// noLeaderFix returns the advice for a group that has no leader.
+func (s *StatusHandlers) noLeaderFix() *treev1.Sentence {
+	return sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
 }
 
 // whyAtLeader answers Why at the leader. The hops begin with the leader's own group.
@@ -166,36 +189,51 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		if err != nil {
 			return nil, err
 		}
-		view = s.Node.Health(ref)
+		view = s.Node.Health(ref) // The search can take a while, so read the reports again.
 	}
 
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
 	siteHealth = sitestatus.ReportFor(view, siteHealth)
-	groups := s.Diagnosis.Route(view, siteHealth.GetGroup())
-	resp.Hops, resp.Notes = s.collectHops(ctx, view, groups, siteHealth, ref, record, actor)
+	q := whyQuestion{ref: ref, record: record, site: siteHealth, view: view}
+	q.groups = s.Diagnosis.Route(view, siteHealth.GetGroup())
+	resp.Hops, resp.Notes = s.collectHops(ctx, q, actor)
 	s.addTransfer(resp.Hops)
 	if s.Tunnel {
-		return resp, nil // the group above adds the notes and the conclusion
+		return resp, nil // The group above adds the notes and the conclusion.
 	}
+	s.concludeWhy(resp, q, unpublishedNote)
+	return resp, nil
+}
 
+// whyQuestion is the question why a ref is or is not at a site, with the facts that the leader has about it.
+type whyQuestion struct {
+	ref    catalog.Ref
+	record *catalogv1.Record     // nil if the catalog lacks the ref
+	site   *treev1.SiteHealth    // the last report of the site
+	groups []*treev1.GroupHealth // the route to the site, which begins with this group
+	view   tree.HealthView       // the last reports of all sites and groups
+}
+
+// concludeWhy adds the notes and the conclusion for a person to an answer that has all its hops. unpublishedNote
+// describes a push that is not published yet, or is empty.
+func (s *StatusHandlers) concludeWhy(resp *adminv1.WhyResponse, q whyQuestion, unpublishedNote string) {
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, s.describeMissingAbove(resp.Hops[0]))
 	}
-	if slices.Contains(siteHealth.GetPull().GetAwaited(), ref.String()) && !overview.IsSilent(siteHealth) {
+	if slices.Contains(q.site.GetPull().GetAwaited(), q.ref.String()) && !overview.IsSilent(q.site) {
 		resp.Notes = append(resp.Notes,
-			"a client waits for this image at "+siteHealth.GetSite()+", so it goes before pushes on each link")
+			"a client waits for this image at "+q.site.GetSite()+", so it goes before pushes on each link")
 	}
 	if unpublishedNote != "" {
 		resp.Notes = append(resp.Notes, unpublishedNote)
 	}
-	resp.Notes = slices.Concat(resp.Notes, s.Overview.LostPushes(ref),
-		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(view))
-	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
+	resp.Notes = slices.Concat(resp.Notes, s.Overview.LostPushes(q.ref),
+		overview.DescribeUnread(s.Overview.UnreadRegistries()), s.Overview.UnlistedPushes(q.view))
+	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(q.view, q.ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
 
-	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
+	s.Diagnosis.Explain(resp, q.record, catalog.Project(q.record, q.site.GetGroup()))
 	s.Diagnosis.NameProblem(resp)
-	return resp, nil
 }
 
 // describeMissingAbove returns a note about the information that is missing from an answer which begins below
@@ -213,106 +251,112 @@ func (s *StatusHandlers) describeMissingAbove(own *adminv1.WhyHop) string {
 		group, grouppath.Parent(group))
 }
 
-// collectHops returns the hops from this group down to a site, and the notes of the group below. groups is the
-// route, and begins with this group.
-//
-// It asks the site or the next group for their current state. If they do not answer, it derives their hops
-// from their last reports.
-func (s *StatusHandlers) collectHops(
-	ctx context.Context, view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
-	record *catalogv1.Record, actor string,
-) (hops []*adminv1.WhyHop, notes []string) {
-	diagnosis := s.Diagnosis
-	// addReportedHops adds the hops of groups[from:] and of the site, from their last reports.
-	addReportedHops := func(from int) {
-		for _, g := range groups[from:] {
-			hops = append(hops, diagnosis.ReportedHop(view, g, anyMember, ref, record))
-		}
-		hops = withSiteHop(hops, diagnosis.ReportedHop(view, groups[len(groups)-1], siteHealth.GetSite(), ref, record))
-	}
-
+// collectHops returns the hops from this group down to the site, and the notes of the group below. It asks the
+// site or the next group for their current state. If they do not answer, it derives their hops from their last
+// reports.
+func (s *StatusHandlers) collectHops(ctx context.Context, q whyQuestion, actor string) (hops []*adminv1.WhyHop, notes []string) {
 	// A site that does not subscribe to the ref is not asked, because it must learn nothing about a repository that
 	// it does not get.
-	verdict := s.Overview.Fabric(view).TagAt(siteHealth, ref, record)
-	if record != nil && verdict.State == states.Unsubscribed {
-		addReportedHops(0)
-		hops[len(hops)-1].Trouble = cmp.Or(verdict.LeftoverProblem(), diagnosis.WhyUnsubscribed(groups, ref))
+	verdict := s.Overview.Fabric(q.view).TagAt(q.site, q.ref, q.record)
+	if q.record != nil && verdict.State == states.Unsubscribed {
+		hops = s.reportedHops(q, q.groups)
+		hops[len(hops)-1].Trouble = cmp.Or(verdict.LeftoverProblem(), s.Diagnosis.WhyUnsubscribed(q.groups, q.ref))
 		return hops, nil
 	}
 
-	// The site is a member of this group.
-	if len(groups) == 1 {
-		hop, err := s.askMember(ctx, siteHealth.GetSite(), ref, actor)
-		if err != nil {
-			addReportedHops(0)
-			hops[len(hops)-1].Away = wording.Of(err)
-			return hops, nil
-		}
+	isMember := len(q.groups) == 1
+	if isMember {
+		return s.hopsToMember(ctx, q, actor), nil
+	}
+	return s.hopsToSiteBelow(ctx, q, actor)
+}
 
-		// The site may wait for another member that delivers to their shared storage. Only the leader has the report
-		// of that member.
-		if p := s.Overview.Fabric(view).DelivererProblem(hop.GetTrouble(), ref); p != nil {
-			hop.Reason = p.GetReason()
-			hop.Trouble = p.GetTrouble()
-			hop.NextAttempt = p.GetNextAttempt()
-		}
-
-		// The member has described only itself. Add the state of the group's link to its parent.
-		g := groups[0]
-		hop.DetachedSince = g.GetDetachedSince()
-		hop.Parent = g.GetParent()
-		if g.GetDetachedSince() != nil {
-			hop.Link = g.GetReason()
-		}
-		return withSiteHop([]*adminv1.WhyHop{s.ownHop(view, groups[0], ref, record)}, hop), nil
+// hopsToMember returns the hops to a site that is a member of this group.
+func (s *StatusHandlers) hopsToMember(ctx context.Context, q whyQuestion, actor string) []*adminv1.WhyHop {
+	hop, err := s.askMember(ctx, q.site.GetSite(), q.ref, actor)
+	if err != nil {
+		hops := s.reportedHops(q, q.groups)
+		hops[len(hops)-1].Away = wording.Of(err)
+		return hops
 	}
 
-	// The site is in a group below.
-	hops = append(hops, s.ownHop(view, groups[0], ref, record))
-	below, err := s.askBelow(ctx, groups[1].GetGroup(), ref, siteHealth.GetSite(), actor)
-	if err == nil && len(below.GetHops()) > 0 {
-		return append(hops, s.fillUnknown(view, groups, siteHealth, ref, record, below.GetHops())...), below.GetNotes()
+	// The site may wait for another member that delivers to their shared storage. Only the leader has the report of
+	// that member.
+	if p := s.Overview.Fabric(q.view).DelivererProblem(hop.GetTrouble(), q.ref); p != nil {
+		hop.Reason = p.GetReason()
+		hop.Trouble = p.GetTrouble()
+		hop.NextAttempt = p.GetNextAttempt()
+	}
+
+	// The member has described only itself. Add the state of the group's link to its parent.
+	ownGroup := q.groups[0]
+	hop.DetachedSince = ownGroup.GetDetachedSince()
+	hop.Parent = ownGroup.GetParent()
+	if ownGroup.GetDetachedSince() != nil {
+		hop.Link = ownGroup.GetReason()
+	}
+	return withSiteHop([]*adminv1.WhyHop{s.ownHop(q)}, hop)
+}
+
+// hopsToSiteBelow returns the hops to a site in a group below, and the notes of the next group on the route.
+func (s *StatusHandlers) hopsToSiteBelow(
+	ctx context.Context, q whyQuestion, actor string,
+) (hops []*adminv1.WhyHop, notes []string) {
+	own := []*adminv1.WhyHop{s.ownHop(q)}
+	groupsBelow := q.groups[1:]
+	answer, err := s.askBelow(ctx, groupsBelow[0].GetGroup(), q.ref, q.site.GetSite(), actor)
+	if err == nil && len(answer.GetHops()) > 0 {
+		return append(own, s.fillUnknown(q, answer.GetHops())...), answer.GetNotes()
 	}
 
 	// The next group has not provided any hops, so use the last reports.
-	addReportedHops(1)
-	if err != nil && hops[1].GetAway() == "" {
-		hops[1].Away = wording.Of(err)
+	reported := s.reportedHops(q, groupsBelow)
+	if err != nil && reported[0].GetAway() == "" {
+		reported[0].Away = wording.Of(err)
 	}
-	for _, h := range hops[1:] {
+	for _, h := range reported {
 		h.Live = false
 	}
-	return hops, nil
+	return append(own, reported...), nil
+}
+
+// reportedHops derives the hops of some groups, and then that of the site, from their last reports. groups is the
+// route to the site, or a last part of it.
+func (s *StatusHandlers) reportedHops(q whyQuestion, groups []*treev1.GroupHealth) (hops []*adminv1.WhyHop) {
+	for _, g := range groups {
+		hops = append(hops, s.Diagnosis.ReportedHop(q.view, g, anyMember, q.ref, q.record))
+	}
+	sitesGroup := groups[len(groups)-1]
+	return withSiteHop(hops, s.Diagnosis.ReportedHop(q.view, sitesGroup, q.site.GetSite(), q.ref, q.record))
 }
 
 // ownHop returns the hop of the leader's own group, updated with the current state of this site.
-func (s *StatusHandlers) ownHop(
-	view tree.HealthView, own *treev1.GroupHealth, ref catalog.Ref, record *catalogv1.Record,
-) *adminv1.WhyHop {
-	h := s.Diagnosis.ReportedHop(view, own, anyMember, ref, record)
-	s.Diagnosis.RefreshHop(h, ref)
+func (s *StatusHandlers) ownHop(q whyQuestion) *adminv1.WhyHop {
+	h := s.Diagnosis.ReportedHop(q.view, q.groups[0], anyMember, q.ref, q.record)
+	s.Diagnosis.RefreshHop(h, q.ref)
 	return h
 }
 
 // fillUnknown completes the hops that the group below has sent. Where the state of a hop is unknown, it uses this
 // agent's reports instead. That helps after an election below, when the new leader there has fewer reports than
 // this agent.
-func (s *StatusHandlers) fillUnknown(
-	view tree.HealthView, groups []*treev1.GroupHealth, siteHealth *treev1.SiteHealth, ref catalog.Ref,
-	record *catalogv1.Record, hops []*adminv1.WhyHop,
-) []*adminv1.WhyHop {
+func (s *StatusHandlers) fillUnknown(q whyQuestion, hops []*adminv1.WhyHop) []*adminv1.WhyHop {
+	if q.record == nil {
+		return hops
+	}
+
 	for i, hop := range hops {
-		groupIndex := slices.IndexFunc(groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == hop.GetGroup() })
+		groupIndex := slices.IndexFunc(q.groups, func(g *treev1.GroupHealth) bool { return g.GetGroup() == hop.GetGroup() })
 		isUnknown := !hop.GetLive() && states.Of(hop) == states.Unknown
-		if !isUnknown || groupIndex < 0 || record == nil {
+		if !isUnknown || groupIndex < 0 {
 			continue
 		}
 
 		site := anyMember // only the last hop describes a particular site
 		if i == len(hops)-1 {
-			site = siteHealth.GetSite()
+			site = q.site.GetSite()
 		}
-		known := s.Diagnosis.ReportedHop(view, groups[groupIndex], site, ref, record)
+		known := s.Diagnosis.ReportedHop(q.view, q.groups[groupIndex], site, q.ref, q.record)
 		if states.Of(known) != states.Unknown {
 			known.Live = false
 			known.Away = cmp.Or(known.GetAway(), hop.GetAway())
@@ -375,17 +419,18 @@ func (s *StatusHandlers) addTransfer(hops []*adminv1.WhyHop) {
 		}
 	}
 
-	// There is nothing to add if this group's hop already has a blob, if no hop waits for a blob, or if this
-	// group's hop describes another member.
-	if hops[0].GetBlob() != nil || awaitedDigest == "" || hops[0].GetSite() != s.Config.Site {
+	// This site knows only its own transfers, and a blob that the hop already has must stay.
+	own := hops[0]
+	if awaitedDigest == "" || own.GetSite() != s.Config.Site || own.GetBlob() != nil {
 		return
 	}
 
 	// Prefer a transfer of the blob itself to a transfer of a delta for it.
 	for _, f := range source.Transfers(s.Fetcher.Active()) {
-		isDeltaForBlob := hops[0].GetBlob() == nil && f.Request.Delta.Target == awaitedDigest
-		if f.Digest == awaitedDigest || isDeltaForBlob {
-			hops[0].Blob = source.BlobProgress(f)
+		isBlob := f.Digest == awaitedDigest
+		isDeltaForBlob := f.Request.Delta.Target == awaitedDigest
+		if isBlob || (isDeltaForBlob && own.GetBlob() == nil) {
+			own.Blob = source.BlobProgress(f)
 		}
 	}
 }
