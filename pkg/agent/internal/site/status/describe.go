@@ -21,9 +21,7 @@ import (
 // adds a reason that explains the state to a person. If there is a problem, the field Trouble describes it, and
 // suggests a fix.
 func (v Verdict) SiteRef() *adminv1.SiteRef {
-	site := v.site
-	published := v.record.GetPublishedAt()
-	out := &adminv1.SiteRef{Site: site.GetSite(), Group: site.GetGroup(), Want: v.Want}
+	out := &adminv1.SiteRef{Site: v.site.GetSite(), Group: v.site.GetGroup(), Want: v.Want}
 
 	if v.Pending != nil && v.State != states.Delivered {
 		FillReported(out, v.Pending)
@@ -35,13 +33,36 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 	// The site was asked what it serves. Asked means that it has checked its registry for the answer.
 	if answer := v.answer; answer != nil {
 		out.Confirmed = answer.Asked
+		// The byte counts describe the image that the site has delivered, so they apply only if it still serves
+		// that image, and the image is the wanted one.
 		if ServedDigest(*answer) == answer.Digest && answer.Digest == v.Want {
 			out.BytesReceived = answer.BytesReceived
 			out.BytesSaved = answer.BytesSaved
 		}
 	}
 
-	// The reason depends on the cause.
+	v.explainCause(out)
+	if v.Cause == Purging || v.Cause == Answered {
+		return out // these explanations are final
+	}
+
+	// For a tag that the group does not want, it matters most whether clients can still pull it. So replace
+	// the reason if the tag is fetched on demand, or is a leftover that the site still serves.
+	if onDemand := v.OnDemandReason(); onDemand != nil {
+		SetReason(out, causes.Summary(onDemand))
+	}
+	if leftover := v.LeftoverProblem(); leftover != nil {
+		SetProblem(out, leftover)
+	}
+	return out
+}
+
+// explainCause sets the reason or the problem that follows from the verdict's cause. For a ref that waits, it
+// also sets since when.
+func (v Verdict) explainCause(out *adminv1.SiteRef) {
+	site := v.site
+	published := v.record.GetPublishedAt()
+
 	switch v.Cause {
 	case None:
 		SetReason(out, v.heldReason())
@@ -89,20 +110,9 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		if v.reason != nil {
 			SetReason(out, v.reason)
 		}
-		return out // this explanation is final, so the replacements below do not apply
 	case NotSubscribed, NotKept, Listed, Unread, Relayed:
 		// These causes add no reason of their own.
 	}
-
-	// For a tag that the group does not want, it matters most whether clients can still pull it. So replace
-	// the reason if the tag is fetched on demand, or is a leftover.
-	if onDemand := v.OnDemandReason(); onDemand != nil {
-		SetReason(out, causes.Summary(onDemand))
-	}
-	if leftover := v.LeftoverProblem(); leftover != nil {
-		SetProblem(out, leftover)
-	}
-	return out
 }
 
 // expiredProblem describes a ref whose tag headquarters has deleted.

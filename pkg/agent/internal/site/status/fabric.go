@@ -72,25 +72,39 @@ func (f Fabric) AtWithReport(report Report, ref catalog.Ref, record *catalogv1.R
 	return f.verdictOf(report, record)
 }
 
-// verdictOf gathers the facts about the site's group, and calls Of with them.
+// verdictOf gathers the facts about the site and its group, and calls Of with them.
 func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 	snap := f.Desired.Catalog()
-	path := report.Site.GetGroup()
 	ref := catalog.RefOf(record)
+	group := f.groupOf(snap, report.Site, record)
+
+	// A hop is the verdict of an agent that is nearer to the site. To check it, this agent must know that its
+	// record is the newest, and only headquarters can be sure of that.
+	if report.Hop != nil && isHeadquarters(f.OwnGroup) {
+		current, exists := snap.Get(ref)
+		group.Newest = exists && current.GetRevision() == record.GetRevision()
+	}
+
+	// A tag has lapsed if the site belongs to headquarters, and its registry has deleted the tag.
+	report.Lapsed = snap.Lapsed(ref, report.Site.GetSite())
+	report.Pending = f.withDelivererProblem(report.Pending, ref)
+	return Of(record, group, report)
+}
+
+// groupOf gathers the facts about a site's group that matter for a record.
+func (f Fabric) groupOf(snap *catalog.Snapshot, site *treev1.SiteHealth, record *catalogv1.Record) Group {
+	path := site.GetGroup()
 	health := f.Reports.Group(path)
 
-	// Received has the patterns of the repositories whose records the group has received. It is nil if the
-	// group has all that it has asked for.
 	group := Group{
 		Reader:       f.OwnGroup,
 		Unsubscribed: f.unsubscribedCause(path, record),
-		Receiving:    !scopeIncludes(health.GetReceived(), ref.Repository),
-		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(report.Site, health),
+		Receiving:    f.isReceiving(path, health, record.GetRepository()),
+		OtherHistory: f.OtherHistory(health) || hasOtherEpoch(site, health),
 		KeptSince:    func(revision uint64) bool { return f.Desired.WasKeptSince(path, record, revision) },
 	}
 
-	// Read the group from the current catalog, and not from snap. unsubscribedCause has read the catalog after snap
-	// was taken, and group.Stored must not be older than that result.
+	// Stored must not be older than Unsubscribed, which was read after snap was taken. So use the current catalog.
 	group.Stored, _ = f.Desired.Catalog().Group(path)
 
 	// If the group keeps fewer tags than the catalog has recorded, only deletions (tombstones) and pins are
@@ -99,35 +113,31 @@ func (f Fabric) verdictOf(report Report, record *catalogv1.Record) Verdict {
 		group.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}
 
-	if path != f.OwnGroup {
-		// A group below counts as receiving until its demand includes the repository. The demand is what the
-		// group and the groups below it subscribe to.
-		group.Receiving = group.Receiving || !scopeIncludes(health.GetDemand(), ref.Repository)
-		// Unless this agent is at headquarters, that group may also have newer records than this agent.
-		if !isHeadquarters(f.OwnGroup) {
-			group.KnownUpTo = snap.Reached().GetRevision()
-		}
-	}
-
-	// A hop is the verdict of an agent that is nearer to the site. To check it, the reader must know that its
-	// record is the newest, and only headquarters can be sure of that.
-	if report.Hop != nil && isHeadquarters(f.OwnGroup) {
-		current, exists := snap.Get(ref)
-		group.Newest = exists && current.GetRevision() == record.GetRevision()
+	// Unless this agent is at headquarters, a group below it may have newer records than this agent.
+	if path != f.OwnGroup && !isHeadquarters(f.OwnGroup) {
+		group.KnownUpTo = snap.Reached().GetRevision()
 	}
 
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
 	group.Frozen = freeze != nil
-	report.Lapsed = snap.Lapsed(ref, report.Site.GetSite())
-	report.Pending = f.withDelivererProblem(report.Pending, ref)
 
 	// A site can fetch a tag on demand only if its group gets the repository, and merely leaves the tag out.
 	isLeftOut := group.Unsubscribed == NotKept || group.Unsubscribed == NotSelected
-	if isLeftOut && report.Site.GetPull().GetOnDemand() {
+	if isLeftOut && site.GetPull().GetOnDemand() {
 		group.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
 	}
+	return group
+}
 
-	return Of(record, group, report)
+// isReceiving reports whether the records of a repository may not all have reached a group yet. health is the
+// report of the group with the given path.
+func (f Fabric) isReceiving(path string, health *treev1.GroupHealth, repo string) bool {
+	// Received has the patterns of the repositories whose records the group has received.
+	if !scopeIncludes(health.GetReceived(), repo) {
+		return true
+	}
+	// A group below must first ask for the repository. Its demand is what it and the groups below it subscribe to.
+	return path != f.OwnGroup && !scopeIncludes(health.GetDemand(), repo)
 }
 
 // isHeadquarters reports whether a group is the top of the tree.
@@ -146,9 +156,10 @@ func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
 // more tags than the values in the catalog. The catalog normally follows the reports, but not while it can't
 // be written.
 func keepsLess(reported *treev1.GroupHealth, stored *catalogv1.Group) bool {
-	keep := reported.GetKeep()
-	isStricter := keep < stored.GetKeep() || stored.GetKeep() == 0 // 0 keeps all tags
-	if keep > 0 && isStricter {
+	// A limit of 0 keeps all tags.
+	limit := reported.GetKeep()
+	storedLimit := stored.GetKeep()
+	if limit > 0 && (storedLimit == 0 || limit < storedLimit) {
 		return true
 	}
 

@@ -34,16 +34,9 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	anyLinkLimited := slices.ContainsFunc(links, func(link Link) bool { return link.Limits.At(now) != budget.Unlimited })
 
 	for _, link := range links {
-		// The current rate is the best estimate of the link's speed. But a rate of half the limit or more may
-		// only reflect that limit, so the capacity is used then.
-		limit := link.Limits.At(now)
-		isFarBelowLimit := limit == budget.Unlimited || bitsPerByte*link.Rate < limit/2
-		speed := link.Capacity
-		switch {
-		case link.Rate > 0 && isFarBelowLimit:
-			speed = link.Rate
-		case speed == 0 && anyLinkLimited:
-			speed = FastLink
+		speed := link.estimatedSpeed(now)
+		if speed == 0 && anyLinkLimited {
+			speed = FastLink // the speed is not known, so the limits alone decide
 		}
 
 		linkEnd, ok := link.Limits.FinishTime(now, link.Bytes, bitsPerByte*speed)
@@ -57,6 +50,18 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 	return end, true
 }
 
+// estimatedSpeed returns how many bytes per second the link could carry without its limits, or 0 if that is not
+// known. The current rate is the best estimate. But a rate of half the limit or more may only reflect that limit,
+// so the capacity is used then.
+func (l Link) estimatedSpeed(now time.Time) int64 {
+	limit := l.Limits.At(now)
+	isFarBelowLimit := limit == budget.Unlimited || bitsPerByte*l.Rate < limit/2
+	if l.Rate > 0 && isFarBelowLimit {
+		return l.Rate
+	}
+	return l.Capacity
+}
+
 // Route returns the links that content crosses on its way to a group, starting with the group's own link, and
 // all limits on them. own is the link of that group, and above returns the link of a group above it.
 //
@@ -65,24 +70,26 @@ func Finish(now time.Time, links ...Link) (end time.Time, known bool) {
 func Route(
 	limits *budgets.Limits, group string, urgent bool, own Link, above func(group string) Link,
 ) ([]Link, budgets.Route) {
-	// The callback always returns false, so this gets the limits of the group's own link only.
-	own.Limits = limits.To(group, urgent, func(string) bool { return false }).Schedules()
-	links := []Link{own}
+	// limits.To collects the limits from the group's own link upwards. At each group above, it asks its callback
+	// whether to go on.
+	ownLinkOnly := func(string) bool { return false }
+	own.Limits = limits.To(group, urgent, ownLinkOnly).Schedules()
 
-	// limits.To walks up the tree as long as the callback returns true. The callback collects the links on the
-	// way.
-	route := limits.To(group, urgent, func(group string) bool {
-		link := above(group)
-		link.Bytes = min(link.Bytes, links[len(links)-1].Bytes)
-		if link.Bytes > 0 {
-			links = append(links, link)
+	links := []Link{own}
+	route := limits.To(group, urgent, func(ancestor string) (goOn bool) {
+		link := above(ancestor)
+		below := links[len(links)-1]
+		link.Bytes = min(link.Bytes, below.Bytes)
+		if link.Bytes <= 0 {
+			return false
 		}
-		return link.Bytes > 0
+		links = append(links, link)
+		return true
 	})
 
 	// Each link above the group's own gets the limits of the whole route.
-	for i := range links[1:] {
-		links[i+1].Limits = route.Schedules()
+	for i := 1; i < len(links); i++ {
+		links[i].Limits = route.Schedules()
 	}
 	return links, route
 }

@@ -38,18 +38,27 @@ const (
 // isLeftoverReportCurrent reports whether a site's list of leftovers can be trusted for an unwanted record.
 // The site must have made the list after its group stopped wanting the record.
 func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, group Group) bool {
-	report := site.GetLeftovers()
-	switch {
-	case group.Unsubscribed != NotKept && !catalog.MatchScope(group.Stored.GetLeftovers(), record.GetRepository()):
-		return true // according to the catalog, no site of the group has leftovers in this repository
-	case !HasReported(site):
-		return false
-	case report == nil: // an older agent never lists leftovers, so there is nothing to wait for
+	repo := record.GetRepository()
+
+	// The catalog lists the repositories in which a group may have leftovers, apart from those of subscribe.keep.
+	mayHaveLeftovers := group.Unsubscribed == NotKept || catalog.MatchScope(group.Stored.GetLeftovers(), repo)
+	if !mayHaveLeftovers {
 		return true
-	case group.Unsubscribed == NotSubscribed:
-		// Followed has the patterns of the repositories that the group got when the site made the list.
-		return !scopeIncludes(report.GetFollowed(), record.GetRepository())
-	case group.Unsubscribed == NotSelected:
+	}
+	if !HasReported(site) {
+		return false
+	}
+	report := site.GetLeftovers()
+	if report == nil {
+		return true // an older agent never lists leftovers, so there is nothing to wait for
+	}
+
+	// Followed has the patterns of the repositories that the group got when the site made the list.
+	followed := report.GetFollowed()
+	if group.Unsubscribed == NotSubscribed {
+		return !scopeIncludes(followed, repo)
+	}
+	if group.Unsubscribed == NotSelected {
 		// FilterSum is the checksum of the subscribe.tags under which the site made the list.
 		return report.GetFilterSum() == tagfilter.Sum(group.Stored.GetKeepRule().GetTags())
 	}
@@ -57,7 +66,7 @@ func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, 
 	// The remaining cause is NotKept. The site must have checked the tags up to the record's revision, unless the
 	// catalog has no limit (Keep) for the group.
 	hasCheckedRecord := group.Stored.GetKeep() == 0 || report.GetRevision() >= record.GetRevision()
-	return report.GetFollowed() != nil && hasCheckedRecord
+	return followed != nil && hasCheckedRecord
 }
 
 // searchLeftovers searches a site's report for a leftover tag that is in repo and satisfies match. The returned
@@ -96,19 +105,20 @@ func (v Verdict) findLeftover(group Group) (_ Leftover, digest string) {
 	report := v.site.GetLeftovers()
 	isTag := func(t *treev1.LeftoverTag) bool { return t.GetTag() == v.record.GetTag() }
 	state, tag := searchLeftovers(report, v.record.GetRepository(), isTag)
-	if state != LeftoverUnlisted || group.Unsubscribed == NotSubscribed {
-		return state, tag.GetDigest()
-	}
 
-	// The list is shortened, but the site lists the tags of subscribed repositories first. If the list reaches
-	// an unsubscribed repository, it is complete for the subscribed ones. The tag is then not a leftover.
-	isInUnsubscribedRepo := func(t *treev1.LeftoverTag) bool {
+	isRepoSubscribed := group.Unsubscribed != NotSubscribed
+	if state == LeftoverUnlisted && isRepoSubscribed && listsAllSubscribed(report) {
+		return NoLeftover, "" // the list is shortened, but not in the part where the tag would be
+	}
+	return state, tag.GetDigest()
+}
+
+// listsAllSubscribed reports whether a shortened list has all leftovers of the subscribed repositories. A site
+// lists those first, so that is the case if the list reaches an unsubscribed repository.
+func listsAllSubscribed(report *treev1.Leftovers) bool {
+	return slices.ContainsFunc(report.GetTags(), func(t *treev1.LeftoverTag) bool {
 		return !scopeIncludes(report.GetFollowed(), t.GetRepository())
-	}
-	if slices.ContainsFunc(report.GetTags(), isInUnsubscribedRepo) {
-		return NoLeftover, ""
-	}
-	return LeftoverUnlisted, ""
+	})
 }
 
 // LeftoverProblem describes a leftover tag that the site still serves, or may serve. It returns nil if the

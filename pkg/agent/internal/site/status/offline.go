@@ -35,7 +35,10 @@ func Offline(site *treev1.SiteHealth, sites []*treev1.SiteHealth, now time.Time)
 	}
 
 	reporter := outageReporter(site, sites)
-	return reporter != nil && hasLasted(downSince(reporter)) && !awaitsOtherMaster(site, sites)
+	if reporter == nil {
+		return false // the registry has no outage
+	}
+	return hasLasted(downSince(reporter)) && !awaitsOtherMaster(site, sites)
 }
 
 // Outage returns why the registry of a site can store nothing. It returns nil if the registry works, or if the
@@ -100,7 +103,9 @@ func awaitsOtherMaster(site *treev1.SiteHealth, sites []*treev1.SiteHealth) bool
 	hasReplaced := func(other *treev1.SiteHealth) bool {
 		return canReplace(other) && !other.GetCatchingUp()
 	}
-	return workingMember(site, sites, canReplace) != nil && workingMember(site, sites, hasReplaced) == nil
+	anyCanReplace := workingMember(site, sites, canReplace) != nil
+	anyHasReplaced := workingMember(site, sites, hasReplaced) != nil
+	return anyCanReplace && !anyHasReplaced
 }
 
 // downSince returns since when a site's registry has accepted no images, or nil if it accepts them.

@@ -12,9 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// withPurge is for a record that purges images. It turns the verdict about the record's tag at a site into a
-// verdict about the purge there. The site's report lists each purge, by the revision of its record, as done or
-// as still open.
+// withPurge is for a record that purges images, so that every site must remove them for good. It turns the verdict
+// about the record's tag at a site into a verdict about the purge there. The site's report lists each purge, by
+// the revision of its record, as done or as still open.
 //
 // A site counts as purged only if it reports the purge as done. That its tag is deleted is not enough, since
 // an older agent treats a purge as a plain deletion.
@@ -26,51 +26,70 @@ func (v Verdict) withPurge() Verdict {
 		return v.withUnreachedPurge()
 	}
 
-	site := v.site
-	report := v.site.GetPurges()
-	revision := v.record.GetRevision()
-	// The record deletes the tag, so Delivered means that the tag is gone.
-	isTagDeleted := v.State == states.Delivered
-
-	var open *treev1.OpenPurge
-	isThisPurge := func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }
-	if i := slices.IndexFunc(report.GetOpen(), isThisPurge); i >= 0 {
-		open = report.GetOpen()[i]
+	if v.isTagDeleted() && slices.Contains(v.site.GetPurges().GetDone(), v.record.GetRevision()) {
+		v.Purge = states.Purged
+		return v
 	}
+	return v.withUnfinishedPurge()
+}
+
+// isTagDeleted reports whether the site has deleted the tag of a purge. The record of a purge deletes its tag, so
+// that is what Delivered means here.
+func (v Verdict) isTagDeleted() bool { return v.State == states.Delivered }
+
+// withUnfinishedPurge is withPurge for a site that has not completed the purge. It explains why.
+func (v Verdict) withUnfinishedPurge() Verdict {
+	open := v.openPurge()
 	purgeState := open.GetState()
 	problem := open.GetTrouble()
 
-	// An agent is too old for this purge if it has processed the record, but does not report the purge. It
-	// either reports no purges at all, or omits this one. A purge that is done is not listed as open either, so
-	// the switch checks for that first.
-	reportsNoPurges := report == nil && site.GetRevision() >= revision
-	omitsThisPurge := isTagDeleted && purgeState == "" && report.GetRevision() >= revision
-
 	v.Purge = states.PurgeWaits
 	switch {
-	case slices.Contains(report.GetDone(), revision) && isTagDeleted:
-		v.Purge = states.Purged
-	case purgeState == states.PurgeAwaitsGC && isTagDeleted:
+	case purgeState == states.PurgeAwaitsGC && v.isTagDeleted():
 		return v.withPurgeState(states.Delivered, purgeState,
 			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"),
 			nil /* problem */)
 	case purgeState == states.PurgeKept:
 		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
 		return v.withPurgeState(states.Accepted, purgeState, cmp.Or(causes.Summary(problem), kept), problem)
-	case states.OfSite(site).IsSilent() && !isTagDeleted:
-		// The site does not answer. The verdict about the tag already has that reason.
+	case states.OfSite(v.site).IsSilent() && !v.isTagDeleted():
+		return v // the site does not answer, and the verdict about the tag already says so
 	case purgeState == states.PurgeRefused:
 		return v.withPurgeState(states.Failed, purgeState, causes.Summary(problem), problem)
-	case reportsNoPurges, omitsThisPurge:
-		problem = causes.PurgeUnknown(site.GetSite())
-		return v.withPurgeState(states.Accepted, states.PurgeTooOld, causes.Summary(problem), problem)
+	case v.isAgentTooOld(open):
+		tooOld := causes.PurgeUnknown(v.site.GetSite())
+		return v.withPurgeState(states.Accepted, states.PurgeTooOld, causes.Summary(tooOld), tooOld)
 	case problem != nil:
 		return v.withPurgeState(states.Waiting, states.PurgeWaits, causes.Summary(problem), problem)
-	case isTagDeleted:
+	case v.isTagDeleted():
 		return v.withPurgeState(states.Waiting, states.PurgeWaits,
 			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil /* problem */)
 	}
-	return v
+	return v // the site has not even deleted the tag, and the verdict about the tag says why
+}
+
+// openPurge returns the entry for the record among the open purges of the site's report, or nil.
+func (v Verdict) openPurge() *treev1.OpenPurge {
+	for _, open := range v.site.GetPurges().GetOpen() {
+		if open.GetRevision() == v.record.GetRevision() {
+			return open
+		}
+	}
+	return nil
+}
+
+// isAgentTooOld reports whether the site has processed the record of an unfinished purge without recognizing it
+// as a purge. open is the result of openPurge.
+func (v Verdict) isAgentTooOld(open *treev1.OpenPurge) bool {
+	report := v.site.GetPurges()
+	revision := v.record.GetRevision()
+	if report == nil && v.site.GetRevision() >= revision {
+		return true // the agent reports no purges at all
+	}
+
+	// The agent reports other purges, but has treated this one as a plain deletion.
+	isListed := open.GetState() != ""
+	return v.isTagDeleted() && !isListed && report.GetRevision() >= revision
 }
 
 // withUnreachedPurge is like withPurge, for a site that gets no records of the repository, so that the purge

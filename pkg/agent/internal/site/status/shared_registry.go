@@ -21,7 +21,8 @@ import (
 // if it does not answer or can't use its registry. Another member qualifies if it works, and uses the same
 // registry. StandIn returns nil if the site needs no stand-in, or has none.
 func StandIn(site *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	if !states.OfSite(site).IsSilent() && site.GetRegistryFailingSince() == nil {
+	needsStandIn := states.OfSite(site).IsSilent() || site.GetRegistryFailingSince() != nil
+	if !needsStandIn {
 		return nil
 	}
 
@@ -54,7 +55,8 @@ func hasSameServer(site, other *treev1.SiteHealth, group *treev1.GroupHealth) bo
 	// A local URL such as localhost leads to another server on each machine. So equal local URLs prove nothing,
 	// unless the fabric address of other is local, too. The members then run on one machine.
 	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
-	if !hosts.IsRemote(registry.Hostname()) && hosts.IsRemote(machine) {
+	isLocalURL := !hosts.IsRemote(registry.Hostname())
+	if isLocalURL && hosts.IsRemote(machine) {
 		return false
 	}
 
@@ -109,8 +111,11 @@ func (f Fabric) DelivererProblem(reported *treev1.Trouble, ref catalog.Ref) *tre
 	}
 
 	p := f.Reports.Pending(reported.GetDeliverer(), ref)
-	if p.GetTrouble().GetSummary() == "" || p.GetTrouble().GetDeliverer() != "" {
-		return nil
+	if p.GetTrouble().GetSummary() == "" {
+		return nil // the deliverer reports no problem
+	}
+	if p.GetTrouble().GetDeliverer() != "" {
+		return nil // the deliverer only waits for another member itself
 	}
 	return p
 }

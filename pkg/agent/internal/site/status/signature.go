@@ -39,9 +39,13 @@ func isStaged(record *catalogv1.Record, report Report) bool {
 // missingSignature returns the verdict about a signature that a site lacks although it has the image. It
 // returns nil if the site lacks no signature, or does not have the image yet.
 func missingSignature(image Verdict, report Report) *Verdict {
-	// complete is the state in which the site has the whole image.
+	if len(report.Signatures) == 0 {
+		return nil
+	}
+
+	// completeState is the state in which the site has the whole image. A staged image does not have its tag yet.
 	completeState := states.Delivered
-	if len(report.Signatures) > 0 && isStaged(image.record, report) {
+	if isStaged(image.record, report) {
 		completeState = states.Held
 	}
 	if image.State != completeState {
@@ -56,22 +60,29 @@ func missingSignature(image Verdict, report Report) *Verdict {
 	return nil
 }
 
-// isMissing reports whether a site lacks a signature. A signature tag that somebody has changed at the site
-// does not count as missing, since a site may add its own signatures.
+// isMissing reports whether a site lacks a signature.
 func isMissing(signature Verdict) bool {
-	isExpected := signature.Want != "" && !signature.State.Is(states.Expired, states.Unknown, states.Unpublished)
-	// DigestUnknown means that the tag points to another image, whose digest the report omits.
+	if signature.Want == "" || signature.State.Is(states.Expired, states.Unknown, states.Unpublished) {
+		return false // the site need not have the signature, or its state does not tell
+	}
+	if signature.IsTagCorrect() {
+		return false
+	}
+
+	// A signature tag that somebody has changed at the site does not count as missing, since a site may add its
+	// own signatures. DigestUnknown means that the tag points to another image, whose digest the report omits.
 	hasTag := signature.Digest != "" || signature.Pending.GetDigestUnknown()
-	isChanged := signature.State.IsLeftAlone() && hasTag
-	return isExpected && !signature.IsTagCorrect() && !isChanged
+	wasChangedAtSite := hasTag && signature.State.IsLeftAlone()
+	return !wasChangedAtSite
 }
 
 // pendingForSignature returns a report that lists an image as pending, with the state and the progress of its
 // missing signature.
 func pendingForSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
 	described := signature.SiteRef()
-	reason := causes.SignatureMissing(signature.record.GetTag(),
-		cmp.Or(causes.Summary(described.GetTrouble()), causes.ReasonField(described), causes.Queued()))
+	problem := described.GetTrouble()
+	whyMissing := cmp.Or(causes.Summary(problem), causes.ReasonField(described), causes.Queued())
+	reason := causes.SignatureMissing(signature.record.GetTag(), whyMissing)
 
 	return &treev1.PendingRef{
 		State:       described.GetState(),
@@ -82,6 +93,6 @@ func pendingForSignature(image Verdict, signature *Verdict) *treev1.PendingRef {
 		BytesLeft:   described.GetBytesLeft(),
 		Attempts:    described.GetAttempts(),
 		NextAttempt: described.GetNextAttempt(),
-		Trouble:     causes.New(causes.Exact(described.GetTrouble()), reason, causes.Fix(described.GetTrouble())),
+		Trouble:     causes.New(causes.Exact(problem), reason, causes.Fix(problem)),
 	}
 }

@@ -185,7 +185,6 @@ func (v Verdict) IsTagCorrect() bool {
 // each further fact.
 func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 	v := fromReport(record, group, report)
-
 	hop := report.Hop
 
 	// If the site has the image but lacks one of its signatures, decide again as if the image were pending.
@@ -285,7 +284,9 @@ func (v Verdict) asUnlisted(group Group) Verdict {
 	site := v.site
 	revision := v.record.GetRevision()
 	silent := states.OfSite(site).IsSilent()
-	isBehind := revision > site.GetDeferred().GetFollowed() || site.GetStarting()
+	// A site may have read the record and deferred it. Otherwise a record that the report does not cover has not
+	// reached the site.
+	mayBeDeferred := revision <= site.GetDeferred().GetFollowed() && !site.GetStarting()
 	mayBePending := !v.Received || mayBeUnlisted(site, revision)
 
 	switch {
@@ -296,7 +297,7 @@ func (v Verdict) asUnlisted(group Group) Verdict {
 		return v.withUncertainState(states.Unknown, NoReport)
 	case silent && mayBePending:
 		return v.withUncertainState(states.Waiting, Silent)
-	case !v.Received && isBehind:
+	case !v.Received && !mayBeDeferred:
 		return v.withState(states.Waiting, NotReceived)
 	case mayBePending:
 		// The record has reached the site, but is deferred, or may be missing from a shortened list.
@@ -356,12 +357,14 @@ func isPushPublished(p *treev1.PendingRef, record *catalogv1.Record, group strin
 		return false
 	}
 
-	// Accept an equal revision, too. A long report has only a compact table of its pending refs, with the
-	// newest revision that the site has for each ref. That may be the revision that published the push.
-	isCurrent := p.GetRevision() == record.GetRevision() && !catalog.Optional(record)
-	isEarlier := p.GetRevision() < record.GetRevision()
-	if !isCurrent && !isEarlier {
+	// The record normally has a later revision than the report of the push. But an equal one counts, too. A long
+	// report has only a compact table of its pending refs, with the newest revision that the site has for each
+	// ref. That may be the revision that published the push.
+	if p.GetRevision() > record.GetRevision() {
 		return false
+	}
+	if hasExpired := catalog.Optional(record); hasExpired && p.GetRevision() == record.GetRevision() {
+		return false // the push came after the record had expired
 	}
 	return p.GetDigest() == catalog.ShownBy(record, group)
 }
@@ -396,8 +399,10 @@ func (v Verdict) MissingBytes(size int64) int64 {
 	switch {
 	case !v.Received:
 		return size
-	case v.State.HasContent(), v.Cause == LeftUnlisted, states.Of(v.Pending).Is(states.Held, states.Unpublished):
+	case v.State.HasContent():
 		return 0
+	case v.Cause == LeftUnlisted, states.Of(v.Pending).Is(states.Held, states.Unpublished):
+		return 0 // the site has no delivery to make for now
 	case v.Pending.GetBytesLeft() > 0:
 		return v.Pending.GetBytesLeft()
 	}

@@ -113,21 +113,7 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 		event.Refs = refs
 	}
 
-	// Merge the event with a recent equal one. Only the first ref is compared, and the text of the error is
-	// not.
-	for i := len(e.list) - 1; i >= max(0, len(e.list)-mergeWindow); i-- {
-		old := e.list[i]
-		sameKind := old.GetType() == kind && old.GetReason() == reason
-		if sameKind && old.GetRef() == ref && old.GetMessage() == event.GetMessage() {
-			event.First = old.GetFirst()
-			event.Count = old.GetCount() + 1
-			// The merged event goes to the end, so that clients that have read the old event get the new
-			// count.
-			e.list[i] = nil
-			break
-		}
-	}
-
+	e.absorbRepeated(event)
 	e.list = append(e.list, event)
 	if drop := len(e.list) - maxEvents; drop > 0 {
 		e.list = append([]*adminv1.EventsResponse(nil), e.list[drop:]...)
@@ -138,18 +124,41 @@ func (e *Events) AddSentence(kind, reason string, refs []string, message *senten
 	e.wake = make(chan struct{})
 }
 
+// absorbRepeated removes a recent event that the new event repeats, and adds its count to the new event. The new
+// event goes to the end of the list, so clients that have read the old one get the new count. e.mu must be held.
+func (e *Events) absorbRepeated(event *adminv1.EventsResponse) {
+	oldest := max(0, len(e.list)-mergeWindow)
+	for i := len(e.list) - 1; i >= oldest; i-- {
+		if old := e.list[i]; isRepeat(old, event) {
+			event.First = old.GetFirst()
+			event.Count = old.GetCount() + 1
+			e.list[i] = nil
+			return
+		}
+	}
+}
+
+// isRepeat reports whether event repeats old. Only the first ref is compared, and the text of the error is not.
+func isRepeat(old, event *adminv1.EventsResponse) bool {
+	sameKind := old.GetType() == event.GetType() && old.GetReason() == event.GetReason()
+	return sameKind && old.GetRef() == event.GetRef() && old.GetMessage() == event.GetMessage()
+}
+
 // Since returns the events whose numbers are greater than n. It also returns the n to pass in the next call,
 // and a channel that is closed when the next event is added.
 func (e *Events) Since(n uint64) ([]*adminv1.EventsResponse, uint64, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	start := max(n, e.firstIndex) - e.firstIndex
+	// The list has the events with the numbers from firstIndex+1 to last. Limit n to what it covers.
+	last := e.firstIndex + uint64(len(e.list))
+	n = min(max(n, e.firstIndex), last)
+
 	var events []*adminv1.EventsResponse
-	for _, ev := range e.list[min(start, uint64(len(e.list))):] {
+	for _, ev := range e.list[n-e.firstIndex:] {
 		if ev != nil {
 			events = append(events, ev)
 		}
 	}
-	return events, e.firstIndex + uint64(len(e.list)), e.wake
+	return events, last, e.wake
 }

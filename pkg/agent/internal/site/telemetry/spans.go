@@ -93,7 +93,7 @@ func (t Tracer) TracePublish(
 	ctx, span := t.StartFrom(ctx, name, tracing.From{Link: link})
 	rec, err := propose(ctx)
 	if span == nil {
-		return rec, err
+		return rec, err // nothing is traced
 	}
 
 	span.Text(tracing.Actor, actor)
@@ -103,8 +103,9 @@ func (t Tracer) TracePublish(
 	}
 
 	willRetry := errors.Is(err, causes.ErrChanged) || errors.Is(err, catalog.ErrHeld)
+	isPublishedHere := span.Traceparent() == recordTrace(published)
 	switch {
-	case span.Traceparent() == recordTrace(published):
+	case isPublishedHere:
 		DescribeRecord(span, ref, published)
 		t.EndSpan(ctx, span, ref, nil /* err */)
 	case err != nil && !willRetry:
@@ -144,13 +145,21 @@ func TraceCause(record, desiredRec *catalogv1.Record, group, observed string) st
 	return desiredRec.GetTraceparent()
 }
 
+// isSuperseded reports whether work has ended with err only to be started again: its input has changed, it must
+// wait, a budget has stopped the link, or the delivery was interrupted.
+func isSuperseded(ctx context.Context, err error) bool {
+	return errors.Is(err, causes.ErrChanged) ||
+		errors.Is(err, causes.ErrWaits) ||
+		errors.As(err, new(transfer.StoppedError)) ||
+		errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted)
+}
+
 // EndSpan ends a span, and sets its outcome or failure according to err.
 func (t Tracer) EndSpan(ctx context.Context, span *tracing.Span, ref catalog.Ref, err error) {
 	switch {
 	case !span.Recorded(), err == nil:
 		// There is no outcome to set.
-	case errors.Is(err, causes.ErrChanged), errors.Is(err, causes.ErrWaits),
-		errors.As(err, new(transfer.StoppedError)), errors.Is(context.Cause(ctx), causes.ErrDeliveryInterrupted):
+	case isSuperseded(ctx, err):
 		span.Text(tracing.Outcome, outcomeSuperseded)
 	case ctx.Err() != nil:
 		span.Text(tracing.Outcome, outcomeStopped)
