@@ -65,7 +65,8 @@ func (l *raftListener) closeNonvoters() {
 
 	for _, conn := range conns {
 		// Dial wraps exactly the connections to servers without a vote in a SlowConn.
-		if _, isSlow := conn.(*trackedConn).Conn.(*raftio.SlowConn); isSlow {
+		tracked := conn.(*trackedConn)
+		if _, isToNonvoter := tracked.Conn.(*raftio.SlowConn); isToNonvoter {
 			_ = conn.Close()
 		}
 	}
@@ -130,29 +131,30 @@ func (n *Node) StandbyProblem() *treev1.Sentence {
 	return nil
 }
 
-// hasCurrentKey reports whether this member's key file (trust.key) has the newest list of signing keys. It
-// also returns true if headquarters signs nothing, since no key is needed then.
+// hasCurrentKey reports whether this member's key file (trust.key) has the list of signing keys that
+// headquarters announces, or a newer one. It also returns true if headquarters signs nothing, since no key is
+// needed then.
 func (s *trustState) hasCurrentKey() bool {
-	current, _ := s.keysAndNewest()
-	if current == nil {
+	announced, _ := s.keysAndNewest()
+	if announced == nil {
 		return true
 	}
+
+	// Trust.Signing reads the key file. It returns the list in its signed, encoded form.
 	if s.cfg.Trust.Signing == nil {
 		return false
 	}
-
-	_, signed, err := s.cfg.Trust.Signing()
+	_, encodedInFile, err := s.cfg.Trust.Signing()
 	if err != nil {
 		return false
 	}
-	if bytes.Equal(signed, s.current().GetDocument()) {
+	encodedAnnounced := s.current().GetDocument()
+	if bytes.Equal(encodedInFile, encodedAnnounced) {
 		return true
 	}
 
-	// The file's list differs from the newest one that this member has learned. That is fine only if the file
-	// is newer.
-	own, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
-	return err == nil && own.Version > current.Version
+	inFile, err := trust.OpenDocument(s.cfg.Trust.Roots, encodedInFile)
+	return err == nil && inFile.Version > announced.Version
 }
 
 // FindHeadquarters returns the fabric address of another member of this headquarters that has a leader and a

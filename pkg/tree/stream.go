@@ -44,28 +44,32 @@ func (n *Node) Register(r grpc.ServiceRegistrar) {
 func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*treev1.IdentifyResponse, error) {
 	self := s.node.identity()
 	snap := s.node.Catalog()
-	self.Epoch = new(snap.Position().GetEpoch())
 
 	// A headquarters is replaced once a group has followed its successor, a headquarters that was restored
 	// from its backup. It then reports an empty epoch, as if it had no catalog.
 	isReplaced := recovery.IsReplaced(snap.Recovery())
+	epoch := snap.Position().GetEpoch()
 	if isReplaced {
-		self.Epoch = new("")
+		epoch = ""
 	}
+	self.Epoch = &epoch
+
+	// A standby, a spare member at another place, does not answer for headquarters, so it names no leader.
 	if s.node.cfg.Standby {
-		self.Root = "" // a standby does not answer for headquarters
+		self.Root = ""
 	}
 
-	caller, secure := identity.PeerID(ctx)
+	caller, usesTLS := identity.PeerID(ctx)
 	isMember := caller.IsSite() && caller.Group == self.GetGroup()
+	isBelow := caller.IsSite() && grouppath.Below(caller.Group, self.GetGroup())
 	switch {
-	case !secure || isMember:
+	case !usesTLS || isMember:
 		// The caller may be a restored headquarters that asks whether this headquarters is alive, so record
 		// the request. If this headquarters is itself a successor, add the proof of that to the answer.
 		s.node.noteClaimant(snap, req)
 		self.Successor = s.node.successorProof(snap)
 		return self, nil
-	case caller.IsSite() && grouppath.Below(caller.Group, self.GetGroup()):
+	case isBelow:
 		if isReplaced {
 			self.Root = "" // so that the child looks for the successor
 		}
@@ -95,8 +99,8 @@ type liveStream struct {
 	busy atomic.Bool
 	// callCtx is the context of the gRPC call. It identifies the connection that carries the stream.
 	callCtx context.Context
-	// extendedSilence is a time.Duration. cancelWhenSilent uses the longer of it and its own limit. It is set
-	// when the peer turns out to be far away.
+	// extendedSilence is a longer limit for the silence, as a time.Duration. It is 0 unless the peer has turned
+	// out to be far away.
 	extendedSilence atomic.Int64
 }
 

@@ -33,13 +33,17 @@ import (
 // isSuccessorOf reports whether newest comes from a successor of epoch. A successor has finished its restore,
 // and continues or replaces epoch. It returns false if newest is nil.
 func isSuccessorOf(newest *trust.Newest, epoch string) bool {
-	if newest == nil || newest.Succession == 0 || newest.Epoch == epoch {
+	if !isFromFinishedRestore(newest) || newest.Epoch == epoch {
 		return false
 	}
 	// Every revision is at least 0, so this only asks whether epoch is part of the signed history.
 	_, isEarlier := newest.Has(epoch, 0)
 	return isEarlier || slices.Contains(newest.Replaces, epoch)
 }
+
+// isFromFinishedRestore reports whether newest comes from a headquarters that has finished a restore. It returns
+// false if newest is nil.
+func isFromFinishedRestore(newest *trust.Newest) bool { return newest != nil && newest.Succession > 0 }
 
 // followsSuccessors returns the value of GroupHealth.FollowsSuccessors: whether this group has root keys, with
 // which it can verify a successor and then follow it by itself. It returns nil if the group's feature level is
@@ -92,7 +96,7 @@ func (a *attachClient) isOtherHeadquarters(welcome *treev1.Welcome) bool {
 	offered := welcome.GetPosition().GetEpoch()
 	own := snap.Position().GetEpoch()
 
-	isFromHeadquarters := grouppath.Parent(welcome.GetGroup()) == ""
+	isFromHeadquarters := grouppath.Parent(welcome.GetGroup()) == "" // only headquarters has no parent
 	isOtherEpoch := own != "" && offered != own
 	isAccepted := offered != "" && offered == snap.Accepted()
 	return isFromHeadquarters && isOtherEpoch && !isAccepted
@@ -102,7 +106,11 @@ func (a *attachClient) isOtherHeadquarters(welcome *treev1.Welcome) bool {
 // returns an error if the group must not take its records anyway: because a required signature is not valid,
 // or because the group's own headquarters still answers. For any other welcome it returns nil.
 func (a *attachClient) checkSuccessor(ctx context.Context, welcome *treev1.Welcome) error {
-	if welcome.GetForeignEpoch() || welcome.GetTrust() == nil || !a.isOtherHeadquarters(welcome) {
+	if welcome.GetForeignEpoch() {
+		return nil // followSuccessor decides
+	}
+	hasProof := welcome.GetTrust() != nil
+	if !hasProof || !a.isOtherHeadquarters(welcome) {
 		return nil
 	}
 
@@ -130,14 +138,15 @@ func (a *attachClient) checkOwnHeadquarters(ctx context.Context, welcome *treev1
 	ownEpoch := n.Catalog().Position().GetEpoch()
 	parents := n.known.Addresses(known.Parent)
 
-	// An agent that runs an older version does not report its epoch. If the welcome came from an agent with a
-	// current version, such an older agent is treated as a member of the group's own headquarters.
+	// An older agent reports no epoch. It counts as the group's own headquarters, if the welcome shows that the
+	// other headquarters runs a current version.
 	offeredByCurrentAgent := welcome.GetRecovering() || welcome.GetTrust() != nil
 	isOwnHeadquarters := func(id *treev1.IdentifyResponse) bool {
 		if id.GetEpoch() == ownEpoch {
 			return true
 		}
-		return id.Epoch == nil && offeredByCurrentAgent
+		isOlderAgent := id.Epoch == nil
+		return isOlderAgent && offeredByCurrentAgent
 	}
 	addr := n.findLeader(ctx, slices.Concat(parents.Configured, parents.Learned), nil /* req */, isOwnHeadquarters)
 	if addr == "" {
@@ -163,7 +172,9 @@ func (n *Node) findLeader(
 	for _, addr := range addrs {
 		wg.Go(func() {
 			answer := n.identifyPeer(ctx, addr, req)
-			if answer.GetGroup() == grouppath.Headquarters(n.cfg.Group) && answer.GetRoot() != "" && matches(answer) {
+			isHeadquarters := answer.GetGroup() == grouppath.Headquarters(n.cfg.Group)
+			hasLeader := answer.GetRoot() != ""
+			if isHeadquarters && hasLeader && matches(answer) {
 				found <- addr
 				cancel()
 			}
@@ -196,12 +207,13 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	snap := n.Catalog()
 	offered := welcome.GetPosition().GetEpoch()
 	canVerify := received != nil && len(n.cfg.Trust.Roots) > 0
-	if !canVerify || welcome.GetRecovering() || snap.Accepted() == offered {
+	isStillRestoring := welcome.GetRecovering()
+	isAlreadyAccepted := snap.Accepted() == offered
+	if !canVerify || isStillRestoring || isAlreadyAccepted {
 		return nil
 	}
 
 	newest, err := n.trust.verifyNewest(received)
-	_, followed := n.trust.keysAndNewest()
 	if err != nil {
 		a.noteEpochProblem(unprovenSuccessorMessage(err), fixUnprovenSuccessor)
 		return nil
@@ -209,15 +221,12 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 
 	// The signature must be that of a finished restore, with an epoch that is new to this group.
 	ownEpoch := snap.Position().GetEpoch()
-	isFinished := newest.Succession > 0
-	if !isFinished || newest.Epoch != offered || offered == ownEpoch {
+	if !isFromFinishedRestore(newest) || newest.Epoch != offered || offered == ownEpoch {
 		return nil
 	}
 
-	// A rival comes from another restore. Its succession is not higher than that of the headquarters which
-	// this group has followed, so the group must not follow the rival.
-	isRival := followed != nil && followed.Epoch != offered && followed.Succession >= newest.Succession
-	if isRival || !isSuccessorOf(newest, ownEpoch) {
+	_, followed := n.trust.keysAndNewest()
+	if isRivalOf(newest, followed) || !isSuccessorOf(newest, ownEpoch) {
 		a.noteEpochProblem("this group follows another headquarters", "stop the wrong one; if that is the group's own, "+
 			"run this at the other: fanoutctl restore --finish --replace "+ownEpoch)
 		return nil
@@ -238,6 +247,15 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 	return err
 }
 
+// isRivalOf reports whether offered comes from another restore than the headquarters that the group has
+// followed, and has no higher succession. The group must not follow such a rival. followed may be nil.
+func isRivalOf(offered, followed *trust.Newest) bool {
+	if followed == nil || followed.Epoch == offered.Epoch {
+		return false
+	}
+	return offered.Succession <= followed.Succession
+}
+
 // watchHeadquarters runs while a stream to the headquarters at streamAddr is open. It has two tasks:
 //   - If the stream goes to another headquarters than the group's own, it keeps looking for the group's own
 //     headquarters, and ends the stream when that one answers.
@@ -245,11 +263,8 @@ func (a *attachClient) followSuccessor(ctx context.Context, welcome *treev1.Welc
 //     the former headquarters in case that one returns.
 func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Welcome, streamAddr string) {
 	n := a.leader.node
-	// The former headquarters may be at a configured address, or at that of a member which has left the parent
-	// group.
-	candidates := slices.Concat(n.cfg.Parents, n.known.Departed())
-	formerAddrs := slices.Compact(slices.Sorted(slices.Values(candidates)))
-	formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool { return other == streamAddr })
+	formerAddrs := n.possibleFormerAddresses(streamAddr)
+	wasRestored := len(welcome.GetAncestors()) > 0
 
 	for {
 		interval := n.cfg.Timeouts.Probe
@@ -262,13 +277,11 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 			if err := a.checkOwnHeadquarters(stream.ctx, welcome); err != nil {
 				stream.cancel(err)
 			}
-		case len(welcome.GetAncestors()) == 0 || len(formerAddrs) == 0:
-			return // there was no restore, or no address is left to notify
-		case newest != nil && newest.Succession > 0:
-			// The group follows a successor. Notify each address, and drop those that need no further attempt.
-			formerAddrs = slices.DeleteFunc(formerAddrs, func(other string) bool {
-				return a.notifyFormer(stream.ctx, other, streamAddr)
-			})
+		case !wasRestored || len(formerAddrs) == 0:
+			return // nobody is left to notify
+		case isFromFinishedRestore(newest):
+			// The group follows a successor.
+			formerAddrs = a.notifyEachFormer(stream.ctx, formerAddrs, streamAddr)
 
 			// An address may stay silent for years, and the link is metered, so try less often.
 			const slowdown = 4
@@ -281,6 +294,25 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 	}
 }
 
+// possibleFormerAddresses returns the addresses, other than except, at which a former headquarters may be: the
+// configured addresses of the parent, and those of members that have left the parent group.
+func (n *Node) possibleFormerAddresses(except string) []string {
+	addrs := slices.Concat(n.cfg.Parents, n.known.Departed())
+	slices.Sort(addrs)
+	addrs = slices.Compact(addrs)
+	return slices.DeleteFunc(addrs, func(addr string) bool { return addr == except })
+}
+
+// notifyEachFormer calls notifyFormer for each address, and returns the addresses that need another attempt.
+func (a *attachClient) notifyEachFormer(ctx context.Context, addrs []string, successorAddr string) (remaining []string) {
+	for _, addr := range addrs {
+		if done := a.notifyFormer(ctx, addr, successorAddr); !done {
+			remaining = append(remaining, addr)
+		}
+	}
+	return remaining
+}
+
 // notifyFormer proves to the agent at addr that this group follows a successor, if that agent belongs to a
 // former headquarters. successorAddr is the address of the successor. If it is empty, an address that the
 // parent has advertised is sent.
@@ -290,7 +322,7 @@ func (a *attachClient) watchHeadquarters(stream *liveStream, welcome *treev1.Wel
 func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr string) (done bool) {
 	n := a.leader.node
 	_, newest := n.trust.keysAndNewest()
-	if newest == nil || newest.Succession == 0 || newest.Epoch != n.Catalog().Position().GetEpoch() {
+	if !isFromFinishedRestore(newest) || newest.Epoch != n.Catalog().Position().GetEpoch() {
 		return false // this group does not follow a successor, so it has nothing to prove
 	}
 

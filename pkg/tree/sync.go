@@ -31,6 +31,7 @@ func (n *Node) Sync(ctx context.Context) error {
 		if err == nil {
 			return n.waitApplied(ctx, index)
 		}
+		// These two errors mean that the leader may have changed. If ctx has ended, the select below reports it.
 		isRetryable := errors.Is(err, ErrNotRoot) || errors.Is(err, ErrUnknownOutcome)
 		if ctx.Err() == nil && !isRetryable {
 			return fmt.Errorf("asking the root of %s for its position: %w", n.cfg.Group, err)
@@ -63,7 +64,8 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 
 	site, _ := n.leaderSite()
 	addr := n.leaderAddr()
-	if site == "" || site == n.cfg.Site || addr == "" {
+	knowsOtherLeader := site != "" && site != n.cfg.Site && addr != ""
+	if !knowsOtherLeader {
 		return 0, ErrNotRoot
 	}
 	conn, err := n.cfg.Dial(ctx, addr)
@@ -153,22 +155,25 @@ func (l *leadership) runConfirmer() {
 		select {
 		case <-l.ctx.Done():
 			return
-		case done := <-l.confirmations:
-			// Collect the other calls that are already waiting.
-			waiting := []chan error{done}
-			for more := true; more; {
-				select {
-				case done := <-l.confirmations:
-					waiting = append(waiting, done)
-				default:
-					more = false
-				}
-			}
-
+		case first := <-l.confirmations:
+			waiting := l.collectConfirmations(first)
 			err := l.checkStillLeader()
 			for _, done := range waiting {
 				done <- err
 			}
+		}
+	}
+}
+
+// collectConfirmations returns first together with the other requests that are already waiting.
+func (l *leadership) collectConfirmations(first chan error) []chan error {
+	waiting := []chan error{first}
+	for {
+		select {
+		case done := <-l.confirmations:
+			waiting = append(waiting, done)
+		default:
+			return waiting
 		}
 	}
 }
@@ -193,9 +198,9 @@ func (l *leadership) proveLeadership() error {
 		return nil
 	}
 
-	// The caller of Sync waits for the index of this state machine, and the other members' indexes advance only
-	// with commands. An index that comes from a snapshot may belong to another kind of entry, so they would never
-	// reach it. An empty command gives the state machine an index that they do reach, and is the proof too.
+	// The caller of Sync waits until it has applied this leader's index. Only commands advance that index at
+	// a member. If the leader's index comes from a snapshot, it may not belong to a command, and the caller would
+	// wait in vain. So commit an empty command, which also proves the leadership.
 	if l.node.fsm.isFromSnapshot() {
 		data, err := encodeCommand(&catalogv1.Command{Actor: leaderActor})
 		if err != nil {

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -56,30 +57,72 @@ func (l *leadership) duePrune(snap *catalog.Snapshot) *catalogv1.Prune {
 // A tombstone is due when it is old enough, every group below has received it, and every member's registry has
 // applied it. It is pruned early when it is a year old (Timeouts.Absence), or when more than limit tombstones
 // are waiting. A site that misses it can ask headquarters with Node.Tombstones.
-//
-// The revision of the prune is as low as possible, since a group below that has not reached it needs a resync,
-// a transfer of the whole catalog.
 func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int) (_ *catalogv1.Prune, recordsRead int) {
-	// The group has no catalog yet, or is in the middle of receiving one.
-	if snap.Position().GetEpoch() == "" || snap.Resyncing() != "" {
+	hasCatalog := snap.Position().GetEpoch() != ""
+	isReceivingCatalog := snap.Resyncing() != ""
+	if !hasCatalog || isReceivingCatalog {
 		return nil, 0
 	}
 
 	reachedByAll := l.revisionReachedByAll(snap)
-	hasLifecycle := snap.Level() >= feature.Lifecycle
+	scan := l.scanTombstones(snap, now, reachedByAll)
+
+	// If too many tombstones are waiting, the oldest are due as well. That is safe only if a missing record
+	// proves that a ref was deleted.
+	knowsEarlyPrunes := snap.Level() >= feature.Lifecycle
+	if knowsEarlyPrunes && snap.NeverLostRecords() {
+		scan.dueCount = max(scan.dueCount, l.countExcessTombstones(snap, scan.oldEnough, limit))
+	}
+	if scan.dueCount == 0 {
+		return nil, scan.recordsRead
+	}
+
+	// The prune ends as early as possible, at the last due tombstone. A group below that has not reached the
+	// prune's revision needs a resync, a transfer of the whole catalog.
+	lastDue := scan.oldEnough[scan.dueCount-1]
+	prune := &catalogv1.Prune{Through: lastDue, Early: knowsEarlyPrunes && lastDue > reachedByAll}
+
+	// A resync may have kept a tombstone that is older than the last prune, and duePrune drops a prune that does
+	// not go beyond the last one. For example, the tombstone has revision 40, and the last prune 50. The new
+	// prune then ends at 51, as far as that is safe.
+	if lastDue <= snap.Pruned() {
+		safeThrough := min(reachedByAll, scan.lastBeforeWaiting())
+		prune.Through = max(lastDue, min(safeThrough, snap.Pruned()+1))
+	}
+	return prune, scan.recordsRead
+}
+
+// tombstoneScan describes the oldest tombstones of a catalog.
+type tombstoneScan struct {
+	// oldEnough has the revisions of the tombstones that are old enough to be pruned, in ascending order. The
+	// first dueCount of them are due.
+	oldEnough []uint64
+	dueCount  int
+	// lastBeforeYoung is the revision just before the first tombstone that is too young. It is math.MaxUint64 if
+	// there is no such tombstone.
+	lastBeforeYoung uint64
+
+	recordsRead int
+}
+
+// lastBeforeWaiting returns the highest revision that comes before all tombstones that must still wait.
+func (s tombstoneScan) lastBeforeWaiting() uint64 {
+	if s.dueCount < len(s.oldEnough) {
+		return min(s.lastBeforeYoung, s.oldEnough[s.dueCount]-1)
+	}
+	return s.lastBeforeYoung
+}
+
+// scanTombstones reads the tombstones in the order of their revisions, up to the first one that is too young.
+// reachedByAll is the revision that all sites have reached.
+func (l *leadership) scanTombstones(snap *catalog.Snapshot, now time.Time, reachedByAll uint64) tombstoneScan {
+	knowsPurges := snap.Level() >= feature.Lifecycle
 	minAge := max(l.node.cfg.Timeouts.Tombstone, snap.Settings().GetHoldTime().AsDuration())
+	scan := tombstoneScan{lastBeforeYoung: math.MaxUint64}
 
-	// oldEnough has the revisions of the tombstones that are old enough, in ascending order. The first dueCount of
-	// them are due.
-	var oldEnough []uint64
-	dueCount := 0
-	// safeThrough is the highest revision that a prune may cover without waiting for anybody. All sites have
-	// reached it, and all tombstones that must still wait come after it.
-	safeThrough := reachedByAll
-
-	// Marked yields the tombstones and a few other special records, in the order of their revisions.
+	// Marked yields the tombstones and a few other special records.
 	for rec := range snap.Marked() {
-		recordsRead++
+		scan.recordsRead++
 		if rec.Revision > snap.Position().GetRevision() {
 			break
 		}
@@ -87,45 +130,25 @@ func (l *leadership) planPrune(snap *catalog.Snapshot, now time.Time, limit int)
 			continue
 		}
 		// The tombstone of a recent purge is kept longer.
-		if hasLifecycle && catalog.StillPurges(rec, now) {
+		if knowsPurges && catalog.StillPurges(rec, now) {
 			continue
 		}
 
 		age := now.Sub(rec.GetPublishedAt().AsTime())
 		if age < minTombstoneAge(snap, rec, minAge) {
-			safeThrough = min(safeThrough, rec.Revision-1)
+			scan.lastBeforeYoung = rec.Revision - 1
 			break
 		}
 
 		// A prune covers all revisions up to its own, so a tombstone is due only if all earlier ones are.
-		allEarlierAreDue := dueCount == len(oldEnough)
+		allEarlierAreDue := scan.dueCount == len(scan.oldEnough)
 		needsNoWait := rec.Revision <= reachedByAll || age >= l.node.cfg.Timeouts.Absence
 		if allEarlierAreDue && needsNoWait {
-			dueCount++
+			scan.dueCount++
 		}
-		oldEnough = append(oldEnough, rec.Revision)
+		scan.oldEnough = append(scan.oldEnough, rec.Revision)
 	}
-
-	// If too many tombstones are waiting, the oldest are due as well. That is safe only if a missing record
-	// proves that a ref was deleted.
-	if hasLifecycle && snap.NeverLostRecords() {
-		dueCount = max(dueCount, l.countExcessTombstones(snap, oldEnough, limit))
-	}
-
-	if dueCount == 0 {
-		return nil, recordsRead
-	}
-	if dueCount < len(oldEnough) {
-		safeThrough = min(safeThrough, oldEnough[dueCount]-1)
-	}
-
-	// The prune normally ends at the last due tombstone. But a resync may have kept a tombstone that is older
-	// than the last prune, and duePrune drops a prune that does not go beyond the last one. For example, the
-	// tombstone has revision 40, and the last prune 50. The new prune then ends at 51, if that is safe.
-	lastDue := oldEnough[dueCount-1]
-	through := max(lastDue, min(safeThrough, snap.Pruned()+1))
-	isEarly := hasLifecycle && lastDue > reachedByAll
-	return &catalogv1.Prune{Through: through, Early: isEarly}, recordsRead
+	return scan
 }
 
 // minTombstoneAge returns the age from which a tombstone may be pruned. usual is that of an ordinary tombstone.

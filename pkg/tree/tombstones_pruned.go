@@ -40,21 +40,9 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 
 		for _, rec := range resp.GetTombstones() {
 			deliveredRevision, wasAsked := delivered[catalog.RefOf(rec)]
-			// An optional tombstone belongs to a ref that has only expired, so the site keeps its tag.
-			if !wasAsked || !catalog.Tombstone(rec) || catalog.Optional(rec) {
+			if !wasAsked || !isMissedDeletion(rec, deliveredRevision, resp.GetPrunedEarly()) {
 				continue
 			}
-
-			// Use the tombstone only if the site delivered the ref before both the deletion and the last early
-			// prune.
-			//
-			// Otherwise the record is missing for another reason: the group was forgotten, or did not
-			// subscribe to the repository. The site then keeps its tag, which may be the last copy of an image
-			// that has only expired.
-			if deliveredRevision >= min(rec.GetRevision(), resp.GetPrunedEarly()) {
-				continue
-			}
-
 			if err := n.CheckRecord(rec); err != nil {
 				return nil, fmt.Errorf("the deletion of %s: %w", catalog.RefOf(rec), err)
 			}
@@ -64,8 +52,20 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 	return tombstones, nil
 }
 
-// askForTombstones asks the parents about refs, and returns the first answer. It raises the answer's
-// PrunedEarly to the revision of this group's own last early prune.
+// isMissedDeletion reports whether rec is a deletion that a site has missed because of an early prune. delivered
+// is the revision at which the site delivered the ref.
+func isMissedDeletion(rec *catalogv1.Record, delivered, lastEarlyPrune uint64) bool {
+	// An optional tombstone belongs to a ref that has only expired, so the site keeps its tag.
+	if !catalog.Tombstone(rec) || catalog.Optional(rec) {
+		return false
+	}
+	// After a later delivery, the record is missing for another reason: the group was forgotten, or did not
+	// subscribe to the repository. The site then keeps its tag, which may be the last copy of an expired image.
+	return delivered < rec.GetRevision() && delivered < lastEarlyPrune
+}
+
+// askForTombstones asks the parents about refs, and returns the first answer. Any group on the way may have
+// pruned early, so it raises the answer's PrunedEarly to the revision of this group's own last early prune.
 func (n *Node) askForTombstones(
 	ctx context.Context, epoch string, refs []string,
 ) (*treev1.GetTombstonesResponse, error) {
@@ -159,9 +159,18 @@ func (n *Node) answerTombstones(
 		return n.askForTombstones(ctx, req.GetEpoch(), refNames)
 	}
 
-	// If headquarters signs its records, a member without the signing key can't answer.
+	return n.tombstonesAtHeadquarters(snap, req.GetEpoch(), refs)
+}
+
+// tombstonesAtHeadquarters returns a tombstone for each of the refs that was deleted. It signs them for epoch, if
+// headquarters signs its records.
+func (n *Node) tombstonesAtHeadquarters(
+	snap *catalog.Snapshot, epoch string, refs []catalog.Ref,
+) (*treev1.GetTombstonesResponse, error) {
 	signer := n.trust.signingKey(snap)
-	if document, _ := n.trust.keysAndNewest(); document != nil && signer == nil {
+	announcedKeys, _ := n.trust.keysAndNewest()
+	mustSign := announcedKeys != nil
+	if mustSign && signer == nil {
 		return nil, refused("%s has no signing key", n.cfg.Site)
 	}
 
@@ -172,7 +181,7 @@ func (n *Node) answerTombstones(
 			continue
 		}
 		if signer != nil {
-			rec = catalog.WithSignature(rec, signer.SignRecord(rec, req.GetEpoch()))
+			rec = catalog.WithSignature(rec, signer.SignRecord(rec, epoch))
 		}
 		resp.Tombstones = append(resp.Tombstones, rec)
 	}
@@ -182,9 +191,11 @@ func (n *Node) answerTombstones(
 // recordOrPrunedTombstone returns the record of a ref at headquarters, or a new tombstone in place of one that
 // was pruned. It returns nil if the record is missing, and may have been lost.
 func recordOrPrunedTombstone(snap *catalog.Snapshot, ref catalog.Ref) *catalogv1.Record {
-	rec, ok := snap.Get(ref)
-	if ok || !snap.NeverLostRecords() {
+	if rec, ok := snap.Get(ref); ok {
 		return rec
+	}
+	if !snap.NeverLostRecords() {
+		return nil
 	}
 	// No record was ever lost here, so the tombstone was pruned. The new one has the revision of the last prune.
 	return &catalogv1.Record{Repository: ref.Repository, Tag: ref.Tag, Deleted: true, Revision: snap.Pruned()}

@@ -16,7 +16,7 @@ import (
 //
 //   - Lead, when an operator asks for it.
 //   - transferAway, when this leader must give way to any other voter, for example because its site is removed.
-//   - transferFromWitness, when a witness has become the leader.
+//   - transferFromWitness, when a witness, a member without a registry, has become the leader.
 //   - transferLeadershipOnStop, when the leader's agent stops.
 //
 // A "server" is a member as raft knows it, and a "voter" is a server with a vote. A leadership value exists
@@ -65,11 +65,16 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	case l.isWitness(site) && l.hasWorkingRegistry():
 		return "", refused("site %s is a witness, and would transfer leadership again immediately: a member "+
 			"with a working registry is up", site)
-	case len(n.unreachableServers(ctx, []raft.Server{target})) > 0:
+	case !n.canReach(ctx, target):
 		return "", refused("site %s can't be reached at %s", site, target.Address)
 	}
 
 	return l.transferTo(ctx, target)
+}
+
+// canReach reports whether a server answers in time, and still has its data directory.
+func (n *Node) canReach(ctx context.Context, s raft.Server) bool {
+	return len(n.unreachableServers(ctx, []raft.Server{s})) == 0
 }
 
 // transferAway transfers leadership to any other voter, even to a witness.
@@ -79,10 +84,36 @@ func (l *leadership) transferAway(ctx context.Context, servers []raft.Server) er
 	return err
 }
 
-// transferToAny transfers leadership to the most suitable other voter, and returns its site. It prefers
-// members with a working registry, then other members with a registry. It tries witnesses last, and only if
-// allowWitnesses is set or no member has a working registry.
+// transferToAny transfers leadership to the most suitable other voter, and returns its site. It tries the
+// reachable candidates in turn. If all attempts fail, it returns the last error.
 func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, allowWitnesses bool) (string, error) {
+	var lastErr error
+	for _, s := range l.transferCandidates(servers, allowWitnesses) {
+		if !l.node.canReach(ctx, s) {
+			continue
+		}
+
+		site, err := l.transferTo(ctx, s)
+		if err == nil {
+			return site, nil
+		}
+		if ctx.Err() != nil || l.ctx.Err() != nil {
+			return "", err
+		}
+		lastErr = err
+	}
+
+	if lastErr != nil {
+		return "", lastErr
+	}
+	return "", refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
+		"have a registry unless none works", l.node.cfg.Group)
+}
+
+// transferCandidates returns the other voters that may become the leader, best first: members with a working
+// registry, then other members with a registry. Witnesses come last, and only if allowWitnesses is set or no
+// member has a working registry.
+func (l *leadership) transferCandidates(servers []raft.Server, allowWitnesses bool) []raft.Server {
 	var withWorkingRegistry, withOtherRegistry, witnesses []raft.Server
 	for _, s := range servers {
 		site, _ := splitID(s.ID)
@@ -103,23 +134,7 @@ func (l *leadership) transferToAny(ctx context.Context, servers []raft.Server, a
 	if !allowWitnesses && l.hasWorkingRegistry() {
 		witnesses = nil
 	}
-
-	// Try the candidates in order, until a transfer succeeds, ctx ends or the term ends. If all attempts fail,
-	// return the last failure. This first value of err is returned if no candidate was reachable.
-	err := refused("group %s has no other member that can lead: it must have a vote and be reachable, and "+
-		"have a registry unless none works", l.node.cfg.Group)
-	for _, s := range slices.Concat(withWorkingRegistry, withOtherRegistry, witnesses) {
-		if len(l.node.unreachableServers(ctx, []raft.Server{s})) > 0 {
-			continue
-		}
-
-		site, transferErr := l.transferTo(ctx, s)
-		if transferErr == nil || ctx.Err() != nil || l.ctx.Err() != nil {
-			return site, transferErr
-		}
-		err = transferErr
-	}
-	return "", err
+	return slices.Concat(withWorkingRegistry, withOtherRegistry, witnesses)
 }
 
 // transferTo transfers leadership to target, and waits until this member has learned who the new leader is. It
@@ -136,10 +151,7 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 	}
 
 	for {
-		leader, _ := l.node.leader(l.raft)
-		// Keep waiting while there is no leader, or while raft names this member and its term has not ended.
-		isUnchanged := leader == l.node.cfg.Site && l.ctx.Err() == nil
-		if leader != "" && !isUnchanged {
+		if leader := l.nextLeader(); leader != "" {
 			if leader != site {
 				return "", refused("leadership was transferred to %s, but %s leads", site, leader)
 			}
@@ -157,12 +169,22 @@ func (l *leadership) transferTo(ctx context.Context, target raft.Server) (string
 	}
 }
 
+// nextLeader returns the site that leads after this term, or "" if that is not known yet. It may be this site,
+// if it was elected again.
+func (l *leadership) nextLeader() string {
+	leader, _ := l.node.leader(l.raft)
+	isStillThisTerm := leader == l.node.cfg.Site && l.ctx.Err() == nil
+	if isStillThisTerm {
+		return ""
+	}
+	return leader
+}
+
 // requestTransfer waits until target has the whole log, and then asks raft to transfer leadership to it. It
 // gives up if target has not caught up within the election timeout.
 //
-// Without the wait, raft could block. If the target does not accept log entries, the transfer leaves a request
-// in raft's queue. The next transfer blocks on that queue, and raft then refuses all entries. If the term ends
-// while the transfer is blocked, raft refuses entries in all later terms, too.
+// The wait avoids a hang in raft. A transfer to a target that accepts no log entries leaves a request in raft's
+// queue, on which the next transfer blocks. Raft then refuses all entries, possibly in later terms too.
 func (l *leadership) requestTransfer(ctx context.Context, target raft.Server) error {
 	site, _ := splitID(target.ID)
 	lastIndex := l.raft.LastIndex()

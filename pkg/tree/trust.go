@@ -60,7 +60,7 @@ const (
 
 // trustState has a member's copy of two things that headquarters announces:
 //
-//   - The list of signing keys, which the code also calls the "document".
+//   - The list of signing keys, a trust.Document.
 //   - The "newest revision": a signed statement of the epoch and the revision that the catalog of headquarters
 //     has reached. It expires, so a group notices when a group above holds back changes.
 //
@@ -156,43 +156,71 @@ func (s *trustState) receive(received *treev1.Trust) {
 // adoptLocked adopts the list of keys and the newest revision in received, each only if it is valid and not
 // older than the current one, and stores the result. The caller must hold s.mu.
 func (s *trustState) adoptLocked(received *treev1.Trust) error {
-	hasRootKeys := len(s.cfg.Trust.Roots) > 0
-
-	// Keep the current list of keys, unless the received list has a higher version. A member without root keys
-	// always takes the received list.
-	document := s.signingKeys
-	signedDocument := s.announced.GetDocument()
-	if !bytes.Equal(received.Document, signedDocument) {
-		opened, err := trust.OpenDocument(s.cfg.Trust.Roots, received.Document)
-		if err != nil {
-			return err
-		}
-		if document == nil || opened.Version > document.Version || !hasRootKeys {
-			document = opened
-			signedDocument = received.Document
-		}
-	}
-
-	// Keep the current revision if the received one is invalid or older. A new list of keys is adopted even
-	// then.
-	newest, err := document.OpenNewest(received.Newest, s.cfg.Env.Now())
-	announced := &treev1.Trust{Document: signedDocument, Newest: received.Newest}
-	isOutdated := err == nil && hasRootKeys && isOlder(newest, s.newest)
-	if err != nil || isOutdated {
-		newest = s.newest
-		announced.Newest = s.announced.GetNewest()
-	}
-	if proto.Equal(announced, s.announced) {
+	keys, signedKeys, err := s.chooseKeys(received.Document)
+	if err != nil {
 		return err
 	}
+	// An invalid revision is reported, but a new list of keys is adopted even then.
+	newest, signedNewest, invalidNewest := s.chooseNewest(keys, received.Newest)
 
-	if document != s.signingKeys {
-		defer s.recheck.Notify()
+	announced := &treev1.Trust{Document: signedKeys, Newest: signedNewest}
+	if proto.Equal(announced, s.announced) {
+		return invalidNewest
 	}
-	s.signingKeys = document
+
+	hasNewKeys := keys != s.signingKeys
+	s.signingKeys = keys
 	s.newest = newest
 	s.announced = announced
-	return errors.Join(err, s.store())
+	storeErr := s.store()
+
+	// The records were verified with the old keys, so they must be verified again.
+	if hasNewKeys {
+		s.recheck.Notify()
+	}
+	return errors.Join(invalidNewest, storeErr)
+}
+
+// chooseKeys returns the list of keys to use, decoded and signed: the received list if it has a higher version,
+// and otherwise the current one. A member without root keys always takes the received list. The caller must
+// hold s.mu.
+func (s *trustState) chooseKeys(received []byte) (keys *trust.Document, signed []byte, _ error) {
+	current := s.announced.GetDocument()
+	if bytes.Equal(received, current) {
+		return s.signingKeys, current, nil
+	}
+
+	keys, err := trust.OpenDocument(s.cfg.Trust.Roots, received)
+	if err != nil {
+		return nil, nil, err
+	}
+	if s.isNewerList(keys) || !s.hasRootKeys() {
+		return keys, received, nil
+	}
+	return s.signingKeys, current, nil
+}
+
+// chooseNewest returns the newest revision to use, decoded and signed: the received one, unless it is invalid
+// or older than the current one. If it is invalid, the current one is returned together with the error. The
+// caller must hold s.mu.
+func (s *trustState) chooseNewest(keys *trust.Document, received []byte) (newest *trust.Newest, signed []byte, _ error) {
+	newest, err := keys.OpenNewest(received, s.cfg.Env.Now())
+	if err != nil {
+		return s.newest, s.announced.GetNewest(), err
+	}
+	if s.hasRootKeys() && isOlder(newest, s.newest) {
+		return s.newest, s.announced.GetNewest(), nil
+	}
+	return newest, received, nil
+}
+
+// hasRootKeys reports whether this member has root keys, without which it can verify nothing.
+func (s *trustState) hasRootKeys() bool { return len(s.cfg.Trust.Roots) > 0 }
+
+// isNewerList reports whether keys has a higher version than the current list of signing keys, or is the first
+// list. The caller must hold s.mu.
+func (s *trustState) isNewerList(keys *trust.Document) bool {
+	return s.signingKeys == nil || keys.Version > s.signingKeys.Version
 }
 
 // isOlder reports whether the received revision was signed before the known one. It returns false if known is
@@ -224,13 +252,8 @@ func (s *trustState) store() error {
 	return os.Rename(temp, s.path())
 }
 
-// renew reads the signing key and signs the newest revision of headquarters again, in either of these cases:
-//
-//   - A tenth of the signature's validity has passed since the last attempt.
-//   - The last attempt did not fail, and this member has not signed the current epoch and succession yet. The
-//     succession is the number of finished restores.
-//
-// It does nothing at a member without Config.Trust.Signing, or while the catalog has no epoch yet.
+// renew reads the signing key and signs the newest revision of headquarters again, if that is due. It does
+// nothing at a member without Config.Trust.Signing, or while the catalog has no epoch yet.
 func (s *trustState) renew(snap *catalog.Snapshot) {
 	if s.cfg.Trust.Signing == nil || snap.Position().GetEpoch() == "" {
 		return
@@ -239,41 +262,50 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Env.Now()
-	interval := s.cfg.Timeouts.Newest / renewalsPerValidity
-	wasRecent := now.Sub(s.lastRenewal).Abs() < interval
-	hasSigned := s.signer != nil && s.newest != nil
-	isUpToDate := hasSigned &&
-		s.newest.Epoch == snap.Position().GetEpoch() &&
-		s.newest.Succession == successionOf(snap)
-	canWait := isUpToDate || s.err != nil
-	if wasRecent && canWait {
-		return
+	if s.isRenewalDue(snap, now) {
+		s.lastRenewal = now
+		s.err = s.signNewest(snap, now)
 	}
+}
 
-	s.lastRenewal = now
-	s.err = s.signNewest(snap, now)
+// isRenewalDue reports whether the newest revision must be signed again. The caller must hold s.mu.
+func (s *trustState) isRenewalDue(snap *catalog.Snapshot, now time.Time) bool {
+	// Renew at regular intervals. Abs covers a clock that was set back.
+	interval := s.cfg.Timeouts.Newest / renewalsPerValidity
+	if now.Sub(s.lastRenewal).Abs() >= interval {
+		return true
+	}
+	// A failed attempt is repeated only after the interval.
+	if s.err != nil {
+		return false
+	}
+	// Sign at once if this member has signed nothing yet, or if a restore has begun or ended since.
+	if s.signer == nil || s.newest == nil {
+		return true
+	}
+	return s.newest.Epoch != snap.Position().GetEpoch() || s.newest.Succession != successionOf(snap)
 }
 
 // signNewest reads the signing key, signs the newest revision of snap with it, and stores the result. The
 // caller must hold s.mu.
 func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
-	signer, signedDocument, err := s.cfg.Trust.Signing()
+	signer, signedKeys, err := s.cfg.Trust.Signing()
 	if err != nil {
 		return fmt.Errorf("reading trust.key: %w", err)
 	}
-	document, err := trust.OpenDocument(s.cfg.Trust.Roots, signedDocument)
+	keys, err := trust.OpenDocument(s.cfg.Trust.Roots, signedKeys)
 	if err != nil {
 		return fmt.Errorf("trust.key: %w", err)
 	}
 
 	// Keep the announced list of keys, unless this member's key file has a newer list. The announced list may
 	// come from an earlier leader with a newer file.
-	isNewerList := s.signingKeys == nil || s.signingKeys.Version < document.Version
+	isNewerList := s.isNewerList(keys)
 	if !isNewerList {
-		document = s.signingKeys
-		signedDocument = s.announced.GetDocument()
+		keys = s.signingKeys
+		signedKeys = s.announced.GetDocument()
 	}
-	if !document.Names(signer.ID()) {
+	if !keys.Names(signer.ID()) {
 		s.signer = nil
 		return fmt.Errorf("trust.key: key %s is no longer valid: copy the file from another member", signer.ID())
 	}
@@ -282,18 +314,18 @@ func (s *trustState) signNewest(snap *catalog.Snapshot, now time.Time) error {
 	newest.Succession = successionOf(snap)
 	// These are the epochs of other restored headquarters that an operator has decided against.
 	newest.Replaces = snap.Recovery().GetReplaces()
-	data, err := newest.Sign(signer)
+	signedNewest, err := newest.Sign(signer)
 	if err != nil {
 		return err
 	}
 
 	if isNewerList && s.cfg.Trust.Replaced != nil {
-		s.cfg.Trust.Replaced(signer, document)
+		s.cfg.Trust.Replaced(signer, keys)
 	}
 	s.signer = signer
-	s.signingKeys = document
+	s.signingKeys = keys
 	s.newest = newest
-	s.announced = &treev1.Trust{Document: signedDocument, Newest: data}
+	s.announced = &treev1.Trust{Document: signedKeys, Newest: signedNewest}
 	return s.store()
 }
 

@@ -28,7 +28,7 @@ import (
 // A failed check has a side effect: if this member leads, it requests the record from the parent again. That
 // also happens for an unsigned record that the configuration allows.
 func (n *Node) CheckRecord(rec *catalogv1.Record) error {
-	if rec == nil || n.cfg.isHeadquarters() || len(n.cfg.Trust.Roots) == 0 {
+	if rec == nil || n.cfg.isHeadquarters() || !n.trust.hasRootKeys() {
 		return nil
 	}
 
@@ -59,22 +59,9 @@ func (s *trustState) keysAndNewest() (*trust.Document, *trust.Newest) {
 // checkRecord verifies that headquarters signed a record for this group, and that the record belongs to the
 // history of the current catalog. A record that a restore has discarded does not.
 func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) error {
-	document, newest := s.keysAndNewest()
-	now := s.cfg.Env.Now()
-	wire, err := proto.Marshal(rec)
-	if err != nil {
-		return fmt.Errorf("%w: %w", trust.ErrForged, err)
-	}
-
-	// Verify the signature, unless it was already verified with the same list of keys and that list is still
-	// valid.
-	id := sha256.Sum256(wire)
-	verifiedWith, isCached := s.verified.Get(id)
-	if !isCached || verifiedWith != document || now.After(document.Ends) {
-		if err := document.VerifyRecord(rec, s.cfg.Group, now); err != nil {
-			return err
-		}
-		s.verified.Add(id, document)
+	keys, newest := s.keysAndNewest()
+	if err := s.verifySignature(rec, keys); err != nil {
+		return err
 	}
 
 	// The record's revision must be part of the history that headquarters has announced.
@@ -82,6 +69,28 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 	if !isInHistory(newest, snap, epoch, rec.GetRevision()) {
 		return fmt.Errorf("%w: it belongs to an earlier history, epoch %.40q", trust.ErrForged, epoch)
 	}
+	return nil
+}
+
+// verifySignature verifies the signature of a record with a list of keys. It caches a success, which counts
+// until that list is replaced or expires.
+func (s *trustState) verifySignature(rec *catalogv1.Record, keys *trust.Document) error {
+	now := s.cfg.Env.Now()
+	wire, err := proto.Marshal(rec)
+	if err != nil {
+		return fmt.Errorf("%w: %w", trust.ErrForged, err)
+	}
+
+	id := sha256.Sum256(wire)
+	verifiedWith, isCached := s.verified.Get(id)
+	if isCached && verifiedWith == keys && !now.After(keys.Ends) {
+		return nil
+	}
+
+	if err := keys.VerifyRecord(rec, s.cfg.Group, now); err != nil {
+		return err
+	}
+	s.verified.Add(id, keys)
 	return nil
 }
 
@@ -93,8 +102,7 @@ func isInHistory(newest *trust.Newest, snap *catalog.Snapshot, epoch string, rev
 	}
 
 	// Headquarters does not list the epoch, so use the group's own history. A group may stay in such an epoch
-	// until an operator accepts the new epoch.
-	// The statement is never signed, so its times do not matter.
+	// until an operator accepts the new one. own serves only for this lookup, so it needs no times.
 	own := trust.NewestOf(snap.Position(), snap.Ancestors(), time.Time{} /* at */, 0 /* validFor */)
 	valid, _ := own.Has(epoch, revision)
 	return valid
@@ -103,8 +111,8 @@ func isInHistory(newest *trust.Newest, snap *catalog.Snapshot, epoch string, rev
 // checkAccess verifies that headquarters signed an access table, and that the table is not from an earlier
 // epoch.
 func (s *trustState) checkAccess(table *catalogv1.Access) error {
-	document, newest := s.keysAndNewest()
-	if err := document.VerifyAccess(table, s.cfg.Env.Now()); err != nil {
+	keys, newest := s.keysAndNewest()
+	if err := keys.VerifyAccess(table, s.cfg.Env.Now()); err != nil {
 		return err
 	}
 
@@ -120,7 +128,7 @@ func (s *trustState) checkAccess(table *catalogv1.Access) error {
 // checkReceivedAccess returns an error if this group must not replace its stored access table with the
 // received one.
 func (s *trustState) checkReceivedAccess(received, stored *catalogv1.Access) error {
-	if len(s.cfg.Trust.Roots) == 0 {
+	if !s.hasRootKeys() {
 		return nil
 	}
 
@@ -143,8 +151,7 @@ func (s *trustState) addsValidSignature(received, stored *catalogv1.Access) bool
 		return false
 	}
 
-	isSameVersion := received.GetEpoch() == stored.GetEpoch() && received.GetVersion() == stored.GetVersion()
-	return isSameVersion && s.checkAccess(stored) != nil && s.checkAccess(received) == nil
+	return isSameVersion(received, stored) && s.checkAccess(stored) != nil && s.checkAccess(received) == nil
 }
 
 // detectWithholding returns an explanation if the parent seems to hold back what headquarters sends. There are
@@ -160,7 +167,7 @@ func (s *trustState) detectWithholding(snap *catalog.Snapshot, parent string, at
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if len(s.cfg.Trust.Roots) == 0 || s.newest == nil || parent == "" {
+	if !s.hasRootKeys() || s.newest == nil || parent == "" {
 		return ""
 	}
 	validity := s.cfg.Timeouts.Newest
@@ -174,13 +181,9 @@ func (s *trustState) detectWithholding(snap *catalog.Snapshot, parent string, at
 			"%s, the signing key at headquarters, and the clocks", parent, s.newest.At.Format(time.RFC3339), parent)
 	}
 
-	// Second sign: the group has not reached s.awaited, an earlier announced revision, in time.
-	//
-	// If the group is not behind s.awaited, the newest revision becomes the next one to wait for. The same
-	// applies during a resync, in which the parent is still sending the records that the group lacks.
-	reached := snap.Reached()
-	isBehind := s.awaited != nil && reached.GetEpoch() == s.awaited.Epoch && reached.GetRevision() < s.awaited.Revision
-	if !isBehind || snap.Resyncing() != "" {
+	// Second sign: the group has not reached s.awaited, an earlier announced revision, in time. Once the group
+	// no longer waits for that revision, the newest one takes its place.
+	if !isWaitingFor(snap, s.awaited) {
 		s.awaited = s.newest
 		return ""
 	}
@@ -190,6 +193,17 @@ func (s *trustState) detectWithholding(snap *catalog.Snapshot, parent string, at
 	}
 	return fmt.Sprintf("withheld: %s has not passed on revision %d, which headquarters signed on %s; check the agents "+
 		"of %s", parent, s.awaited.Revision, s.awaited.At.Format(time.RFC3339), parent)
+}
+
+// isWaitingFor reports whether a group still waits for its parent to send an announced revision. awaited may be
+// nil.
+func isWaitingFor(snap *catalog.Snapshot, awaited *trust.Newest) bool {
+	// During a resync, a transfer of the whole catalog, the parent is already sending what the group lacks.
+	if awaited == nil || snap.Resyncing() != "" {
+		return false
+	}
+	reached := snap.Reached()
+	return reached.GetEpoch() == awaited.Epoch && reached.GetRevision() < awaited.Revision
 }
 
 // Withheld returns an explanation if the group is attached, but its parent holds back new records from
@@ -205,17 +219,20 @@ func (n *Node) Withheld() string {
 	parent := roster.GetParent()
 	attachedAt := time.Time{}
 	if l := n.leadership.Load(); l != nil {
-		l.attach.mu.Lock()
-		parent = l.attach.group
-		attachedAt = l.attach.attachedAt
-		if l.attach.foreignEpoch != "" {
-			// The group does not follow the parent's epoch, so it expects no records from that parent.
-			parent = ""
-		}
-		l.attach.mu.Unlock()
+		parent, attachedAt = l.attach.followedParent()
 	}
-
 	return n.trust.detectWithholding(n.Catalog(), parent, attachedAt, n.cfg.Env.Now())
+}
+
+// followedParent returns the parent from which the group expects records, and when the group attached. parent
+// is empty if the group is detached, or does not follow the parent's epoch.
+func (a *attachClient) followedParent() (parent string, attachedAt time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.foreignEpoch != "" {
+		return "", a.attachedAt
+	}
+	return a.group, a.attachedAt
 }
 
 // TrustStatus describes the signing keys of headquarters that a member has.
