@@ -39,23 +39,23 @@ func (s *Site) permit(record *catalogv1.Record) (projected *catalogv1.Record, _ 
 	projected = s.Desired.Project(record)
 	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
-	isKept := listed && s.Desired.KeepsIn(snap, ref)
+
 	// Clients must not lose an image that they already get under this ref, so two cases below make an exception.
 	isAlreadyServed := !projected.GetDeleted() && s.noteOf(ref).Served == catalog.TagDigest(projected)
 
 	switch {
 	case !s.fetchesOnDemand(ref.Repository) || availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
-	case isKept && !isAlreadyServed:
-		// Clients must wait for the delivery, which moves the tag together with the other tags of its rollout.
-		// The exception covers an image that was served on demand until a pin made the group keep it.
+	case !isAlreadyServed && listed && s.Desired.KeepsIn(snap, ref):
+		// The group keeps this ref, so clients must wait for its delivery. That moves the tag together with the
+		// other tags of its rollout. The exception covers an image whose delivery a pin has started.
 		return nil, registry.ErrNotFound
 	case availability == desired.Unreleased:
 		return nil, s.refusal("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
 	case record.GetRevision() > snap.Position().GetRevision():
 		// The catalog has not reached this record yet, and the group may turn out to keep it.
 		return nil, s.refusal("the image is on its way to %s")
-	case availability == desired.AfterFreeze && !isAlreadyServed:
+	case !isAlreadyServed && availability == desired.AfterFreeze:
 		// The exception covers an image that only gets a new signature during the freeze.
 		return nil, s.refusal("%s is frozen, and the image was published or changed after the freeze began")
 	case s.Node.CheckRecord(record) != nil:

@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// availableSpace returns how many more bytes the spool may take for pulls on demand.
+// availableSpace returns how many more bytes the spool, the agent's disk cache, may take for pulls on demand.
 //
 // A pull may evict complete blobs that nobody is reading, and may wait for the space of blobs that are still
 // arriving. It may use neither the space that must stay free on the disk, nor the space that deliveries have
@@ -30,9 +30,10 @@ func (s *Site) availableSpace() int64 {
 	// The spool reserves the whole size of a blob before it arrives. A pull may wait for that space, so it
 	// counts as free.
 	freeInSpool := limit - used + arrivingBytes
-	// Unwritten bytes are reserved, and will still take space on the disk.
+	// DataRoom is what the agent may still write to the disk. The reserved bytes that have not arrived yet will
+	// take a part of that.
 	freeOnDisk := s.Disk.DataRoom() - footprint.Unwritten
-	// Idle is the size of the blobs that are not in use.
+	// A blob can be evicted only if it is both complete and idle (not in use), so each sum is an upper bound.
 	evictable := min(completeBytes, footprint.Idle)
 	return min(freeInSpool, freeOnDisk) + evictable
 }
@@ -57,6 +58,7 @@ func (s *Site) hasSpaceFor(ctx context.Context, repo string, blobs []*catalogv1.
 
 // admit returns an error if no fetch may start for a blob now. The caller must hold s.fetches.admitMu.
 func (s *Site) admit(req transfer.Request) error {
+	// A delivery has just stopped all fetches to get their space, so leave that space to it.
 	if time.Since(s.fetches.gaveWayAt) < giveWayPause {
 		return s.temporaryRefusal(reasonNoRoom)
 	}

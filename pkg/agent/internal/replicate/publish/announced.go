@@ -76,6 +76,15 @@ func (a Announcement) isReflectedBy(digest string) bool {
 	return digest == a.Digest
 }
 
+// noteAnswer notes the digest that the registry has served. It reports whether a worker has something to do:
+// the change has appeared, or the answer differs from the last one.
+func (a *Announcement) noteAnswer(digest string) (needsWorker bool) {
+	hasChanged := a.Seen && a.served != digest
+	a.Seen = true
+	a.served = digest
+	return hasChanged || a.isReflectedBy(digest)
+}
+
 // announcements holds the newest announcement for each key, until a worker has seen the change or the checks
 // have ended. It is safe for concurrent use.
 //
@@ -157,7 +166,7 @@ func (s *announcements) NoteServed(key queue.Key, digest string, askedAt time.Ti
 
 // noteCheck notes the result of a check. checked is the announcement for which the check began. digest and err
 // are the registry's answer. isMissing is true for a push that the registry does not serve, and that must still
-// be published. The checks of such a push continue after MaxChecks.
+// be published.
 //
 // needsWorker is true if a worker should process the key now. nextCheck is the wait before the next check, or
 // 0 if the checks have ended.
@@ -173,36 +182,35 @@ func (s *announcements) noteCheck(
 	}
 
 	change.Checks++
-	// When the early checks are over, a worker acts on whatever the registry serves.
-	needsWorker = change.Checks == earlyChecks
 	if err == nil {
-		// A worker is needed if the change has appeared, or if the registry's answer differs from the last
-		// one. Even then the announcement stays until the worker has seen the change, since the worker's
-		// request may reach another replica of the registry.
-		hasChanged := change.Seen && change.served != digest
-		needsWorker = needsWorker || change.isReflectedBy(digest) || hasChanged
-		change.Seen = true
-		change.served = digest
+		needsWorker = change.noteAnswer(digest)
+	}
+	if change.Checks == earlyChecks {
+		needsWorker = true // When the early checks are over, a worker acts on whatever the registry serves.
 	}
 
-	// A missing push gets late checks, with growing waits.
+	// Even a change that has appeared stays announced until a worker has seen it, since the worker's request may
+	// reach another replica of the registry. But no worker reads a fallback tag (the list of an image's
+	// referrers), so its checks end here.
+	_, isFallback := registry.IsFallbackTag(key.Tag)
+	isFallbackServed := isFallback && err == nil && change.isReflectedBy(digest)
 	age := time.Since(change.notedAt)
-	if change.Checks >= MaxChecks && isMissing && age < lateCheckPeriod {
+
+	switch {
+	case change.Checks < MaxChecks && !isFallbackServed:
+		// The regular checks continue, and the wait doubles.
+		s.byKey[key] = change
+		return needsWorker, max(FirstCheck<<change.Checks, registry.RetryAfter(err))
+
+	case change.Checks >= MaxChecks && isMissing && age < lateCheckPeriod:
+		// A missing push gets late checks, with growing waits.
 		s.byKey[key] = change
 		hasLastRegularCheckFailed := err != nil && change.Checks == MaxChecks
 		return needsWorker || hasLastRegularCheckFailed, max(age/lateCheckDivisor, registry.RetryAfter(err))
-	}
 
-	// The checks end after MaxChecks. For a fallback tag (the list of an image's referrers), they end as soon
-	// as the change is visible. No worker reads such a tag, so no worker would remove its announcement.
-	_, isFallback := registry.IsFallbackTag(key.Tag)
-	isFallbackServed := isFallback && err == nil && change.isReflectedBy(digest)
-	if change.Checks >= MaxChecks || isFallbackServed {
+	default:
+		// The checks end. After an error, a worker retries until the registry answers.
 		delete(s.byKey, key)
-		return needsWorker || err != nil, 0 // After an error, a worker retries until the registry answers.
+		return needsWorker || err != nil, 0
 	}
-
-	// Otherwise the regular checks continue, and the wait doubles.
-	s.byKey[key] = change
-	return needsWorker, max(FirstCheck<<change.Checks, registry.RetryAfter(err))
 }

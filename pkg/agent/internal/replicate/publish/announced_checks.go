@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -45,17 +46,11 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 		return 0
 	}
 
-	// The key is also in the workers' queue, and a worker usually finds the change first. So the check waits
-	// for the worker, except for a fallback tag (the list of an image's referrers), which no worker reads.
-	_, isFallback := registry.IsFallbackTag(key.Tag)
-	if !isFallback && !change.Seen && time.Since(change.notedAt) < workerHeadStart {
+	if waitsForWorker(key, change) {
 		return FirstCheck
 	}
 
-	reference := key.Tag
-	if key.Digest != "" {
-		reference = key.Digest
-	}
+	reference := cmp.Or(key.Digest, key.Tag)
 	digest, err := p.Registry.Observe(ctx, catalog.Ref{Repository: key.Repository, Tag: reference})
 	if ctx.Err() != nil {
 		return 0
@@ -74,7 +69,8 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 	// change is a copy from before this check, so its count is one too low.
 	checksDone := change.Checks + 1
 	if checksDone >= MaxChecks && err == nil {
-		// From the last regular check on, report a missing push as unpublished, or withdraw that report.
+		// After MaxChecks, only a missing push is checked further. It is reported as unpublished for as long as
+		// these late checks continue.
 		checksContinue := nextCheck > 0
 		p.reportMissing(key, change, isMissing && checksContinue)
 	}
@@ -85,6 +81,16 @@ func (p *Publisher) CheckChange(ctx context.Context, key queue.Key) (nextCheck t
 		p.QueueChanged(ctx, key)
 	}
 	return nextCheck
+}
+
+// waitsForWorker reports whether a check should leave the first request for a key to a worker. The key is also
+// in the workers' queue, and a worker usually finds the change first.
+func waitsForWorker(key queue.Key, change Announcement) bool {
+	if _, isFallback := registry.IsFallbackTag(key.Tag); isFallback {
+		return false // No worker reads a fallback tag, which is the list of an image's referrers.
+	}
+	// Seen means that the registry has answered a request for the key since the notification.
+	return !change.Seen && time.Since(change.notedAt) < workerHeadStart
 }
 
 // isStillExpected reports whether an announced push at headquarters must still be published, although the

@@ -37,20 +37,33 @@ func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, d
 		return time.Time{}, err
 	}
 
-	// Prefer the date of the first image of an index, or the date in an image's configuration. If there is no
-	// such date, fall back to the annotation below.
-	if len(parsed.Children) > 0 {
+	at, err := p.contentTime(ctx, repo, parsed, depth)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if at.IsZero() {
+		at = plausibleDate(parsed.Annotations["org.opencontainers.image.created"], p.Env.Now())
+	}
+	return at, nil
+}
+
+// contentTime returns the date of the first image of an index, or the date in the configuration of an image. It
+// returns the zero time if there is no such date.
+func (p *Publisher) contentTime(ctx context.Context, repo string, parsed registry.Parsed, depth int) (time.Time, error) {
+	if isIndex := len(parsed.Children) > 0; isIndex {
 		at, err := p.buildTimeAtDepth(ctx, repo, parsed.Children[0].GetDigest(), depth+1)
-		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {
-			return at, err
+		if errors.Is(err, registry.ErrUnavailable) {
+			return time.Time{}, err
 		}
-	} else if i := slices.IndexFunc(parsed.Blobs, isSmallImageConfig); i >= 0 {
-		if at, err := p.configTime(ctx, repo, parsed.Blobs[i].GetDigest()); err != nil || !at.IsZero() {
-			return at, err
-		}
+		// After any other error, at is zero. The index may still have a date in its annotation.
+		return at, nil
 	}
 
-	return plausibleDate(parsed.Annotations["org.opencontainers.image.created"], p.Env.Now()), nil
+	i := slices.IndexFunc(parsed.Blobs, isSmallImageConfig)
+	if i < 0 {
+		return time.Time{}, nil
+	}
+	return p.configTime(ctx, repo, parsed.Blobs[i].GetDigest())
 }
 
 // isSmallImageConfig reports whether a blob is the configuration of an image, and small enough to be read.

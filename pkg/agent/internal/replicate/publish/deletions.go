@@ -33,7 +33,7 @@ func (p *Publisher) PublishDeletion(ctx context.Context, rec *catalogv1.Record, 
 	p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision()})
 	done, err := p.advanceDeletion(ctx, ref, rec, since)
 	if !done && err == nil {
-		return nil
+		return nil // The ref is queued for the next step, and stays reported as unpublished.
 	}
 	const tagMissing = "" // the observed digest
 	return p.endAttempt(ref, rec, tagMissing, err)
@@ -56,6 +56,7 @@ func (p *Publisher) advanceDeletion(
 		return true, p.restoreTag(ctx, ref, rec)
 
 	case deletion.GetHeld():
+		// The catalog holds the deletion back. Leave the tag missing, and report why.
 		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{
 			State: refs.Held,
 			Cause: causes.DeletionWaits(ref),
@@ -80,6 +81,7 @@ func (p *Publisher) advanceDeletion(
 	if err != nil {
 		return false, err
 	}
+	// The registry already lacks the tag, so it matches the tombstone.
 	return true, p.Refs.MarkDelivered(p.Desired.Project(tombstone), since)
 }
 
@@ -223,7 +225,8 @@ func (p *Publisher) HeldDeletions() int {
 func (p *Publisher) DropOrphanedDeletions(ctx context.Context) error {
 	snap := p.Desired.Catalog()
 	isOrphaned := func(d *catalogv1.Deletion) bool { return snap.Member(d.GetSite()).GetRemoved() }
-	if !p.Config.Headquarters() || !p.Node.IsRoot() || snap.CountDeletions(isOrphaned) == 0 {
+	leadsHeadquarters := p.Config.Headquarters() && p.Node.IsRoot()
+	if !leadsHeadquarters || snap.CountDeletions(isOrphaned) == 0 {
 		return nil
 	}
 

@@ -43,7 +43,7 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 
 	// Errors of the registry are ignored here. They only leave a time unknown, and must not keep the push from
-	// being published.
+	// being published. At most one of pushed and built ends up set.
 	ctx, cancel := context.WithTimeout(ctx, dateTimeout)
 	defer cancel()
 	var built time.Time
@@ -69,8 +69,8 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	}
 
 	// The tag is a new push. A build date is of no use if other images have it, too.
-	hasOnlySharedDate := pushed.IsZero() && !built.IsZero() && otherReleases.hasOtherImageAt(built, digest)
-	if ownTime.IsZero() || hasOnlySharedDate {
+	isBuildDateShared := !built.IsZero() && otherReleases.hasOtherImageAt(built, digest)
+	if ownTime.IsZero() || isBuildDateShared {
 		// It becomes the newest release. All new pushes came after the old tags were listed.
 		oldTagsListedAt := p.History.BaselineAt(ref.Repository)
 		return otherReleases.placeOnTop(ref.Tag, oldTagsListedAt, p.Env.Now()), nil
@@ -110,19 +110,14 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 		return last.isUndated
 	}
 
-	highest := catalog.Ref{Repository: repo}
-	for tag, err := range p.Registry.Tags(ctx, repo) {
-		if err != nil {
-			return false
-		}
-		if tag != "latest" && tagorder.Compare(tag, highest.Tag) > 0 && !registry.IsHoldTag(tag) {
-			highest.Tag = tag
-		}
+	tag, err := p.highestTag(ctx, repo)
+	if err != nil {
+		return false
 	}
 
 	found := &highestVersion{repo: repo}
-	if highest.Tag != "" {
-		digest, err := p.Registry.Observe(ctx, highest)
+	if tag != "" {
+		digest, err := p.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: tag})
 		if err != nil || digest == "" {
 			return false
 		}
@@ -134,6 +129,23 @@ func (p *Publisher) isHighestUndated(ctx context.Context, repo string) bool {
 	}
 	p.lastHighest.Store(found)
 	return found.isUndated
+}
+
+// highestTag returns the tag of a repository that comes last in the order of versions, or "" if there is none. It
+// ignores "latest" and fanout's own hold tags.
+func (p *Publisher) highestTag(ctx context.Context, repo string) (highest string, _ error) {
+	for tag, err := range p.Registry.Tags(ctx, repo) {
+		if err != nil {
+			return "", err
+		}
+		if tag == "latest" || registry.IsHoldTag(tag) {
+			continue
+		}
+		if tagorder.Compare(tag, highest) > 0 {
+			highest = tag
+		}
+	}
+	return highest, nil
 }
 
 // releases is the sequence of the records of a repository's releases. Its methods compute the time that places
@@ -149,7 +161,7 @@ type releases iter.Seq[*catalogv1.Record]
 // Releases without a date are ignored.
 func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
 	at := cmp.Or(earliest, undated)
-	var upperBound time.Time // the time of the oldest higher version, or zero if there is none
+	var oldestHigher time.Time // the time of the oldest higher version, or zero if there is none
 	for rec := range all {
 		recTime := catalog.OrderedAt(rec)
 		if !recTime.After(undated) {
@@ -157,16 +169,17 @@ func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
 		}
 
 		order := tagorder.Compare(rec.GetTag(), tag)
-		isBelowBound := upperBound.IsZero() || recTime.Before(upperBound)
-		if order < 0 && recTime.After(at) {
+		isLowerVersion, isHigherVersion := order < 0, order > 0
+		if isLowerVersion && recTime.After(at) {
 			at = recTime
-		} else if order > 0 && isBelowBound {
-			upperBound = recTime
+		}
+		if isHigherVersion && (oldestHigher.IsZero() || recTime.Before(oldestHigher)) {
+			oldestHigher = recTime
 		}
 	}
 
-	if !upperBound.IsZero() && upperBound.Before(at) {
-		return upperBound
+	if !oldestHigher.IsZero() && oldestHigher.Before(at) {
+		return oldestHigher
 	}
 	return at
 }
@@ -177,29 +190,32 @@ func (all releases) placeByVersion(tag string, earliest time.Time) time.Time {
 // There is one exception. If the newest release was found together with this push (see foundTogetherWindow)
 // and the tag is a version, both get the same time, so that their versions decide.
 func (all releases) placeOnTop(tag string, notBefore, now time.Time) time.Time {
-	at := undated
-	isTogether := false
-	if notBefore.After(at) {
-		at = notBefore
+	newest := undated
+	if notBefore.After(newest) {
+		newest = notBefore
 	}
-
-	// Find the time of the newest release, and whether any release with that time was just found without a
-	// notification.
 	for rec := range all {
-		recTime := catalog.OrderedAt(rec)
-		if recTime.Before(at) {
-			continue
+		if recTime := catalog.OrderedAt(rec); !recTime.Before(newest) {
+			newest = recTime
 		}
-		wasJustFound := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogetherWindow
-		tiesWithJustFound := isTogether && recTime.Equal(at)
-		isTogether = wasJustFound || tiesWithJustFound
-		at = recTime
 	}
 
-	if isTogether && tagorder.IsVersion(tag) {
-		return at
+	if tagorder.IsVersion(tag) && all.hasJustFoundAt(newest, now) {
+		return newest
 	}
-	return at.Add(time.Nanosecond)
+	return newest.Add(time.Nanosecond)
+}
+
+// hasJustFoundAt reports whether a release with the time orderedAt was published without a notification, within
+// foundTogetherWindow before now.
+func (all releases) hasJustFoundAt(orderedAt, now time.Time) bool {
+	for rec := range all {
+		wasJustFound := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogetherWindow
+		if wasJustFound && catalog.OrderedAt(rec).Equal(orderedAt) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasOtherImageAt reports whether a release with another digest has the given date, as happens with

@@ -37,7 +37,8 @@ func (p *Publisher) RecoverOverwritten(
 			return false, err
 		}
 		p.Refs.ForgetPush(ref, push.Digest)
-		// End the announcement of the push. Otherwise the push would be reported as unpublished.
+		// The agent still waits for the registry to serve the push, and would report it as unpublished. Noting
+		// the push as served ends that wait.
 		p.Announced.NoteServed(queue.KeyOf(ref), push.Digest, time.Now())
 	}
 	return false, nil
@@ -58,19 +59,21 @@ func (p *Publisher) republish(
 	if err != nil {
 		return false, err
 	}
-	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, p.ReferrersLeft(ref, push.Digest))
+	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil /* known */, p.ReferrersLeft(ref, push.Digest))
 	if err != nil {
 		return false, err
 	}
 
 	// The record gets no origin, which would name the site that already has the tag. This registry no longer
 	// serves the push under its tag, so the image must be delivered here like at any other site.
+	const noOrigin = ""
 	actor := webhookActor(push.Actor)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
-		return p.Propose(ctx, ref, rec, target, referrers.Found, "", push.At, actor)
+		return p.Propose(ctx, ref, rec, target, referrers.Found, noOrigin, push.At, actor)
 	}
-	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, propose)
+	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "" /* link */, actor, propose)
 	if err != nil {
+		// If a rollout of the ref has caused the refusal, that is reported as the state of the ref.
 		return false, p.leaveUnderRollout(ref, rec, observed, err)
 	}
 

@@ -35,20 +35,7 @@ func (p *Publisher) promotedFrom(destinationRepo, digest string) []catalog.Ref {
 // repositories.
 func (p *Publisher) queuePromoted(ctx context.Context, sourceRepo, subject string) {
 	snap := p.Desired.Catalog()
-
-	// promotedTo has the digests of the promoted images for each destination repository.
-	promotedTo := map[string]map[string]bool{}
-	for _, promotion := range p.Promotions.Of(snap, map[string]bool{sourceRepo: true}) {
-		if promotion.From.Repository != sourceRepo {
-			continue
-		}
-		if promotedTo[promotion.To.Repository] == nil {
-			promotedTo[promotion.To.Repository] = map[string]bool{}
-		}
-		promotedTo[promotion.To.Repository][promotion.Target.GetDigest()] = true
-	}
-
-	for destinationRepo, promoted := range promotedTo {
+	for destinationRepo, promoted := range p.imagesPromotedFrom(snap, sourceRepo) {
 		isPromoted := func(t catalog.Target) bool { return promoted[t.Descriptor.GetDigest()] }
 		for rec := range snap.Repository(destinationRepo) {
 			if slices.ContainsFunc(catalog.Content(rec), isPromoted) && p.Content.IsUnder(ctx, rec, subject) {
@@ -56,6 +43,23 @@ func (p *Publisher) queuePromoted(ctx context.Context, sourceRepo, subject strin
 			}
 		}
 	}
+}
+
+// imagesPromotedFrom returns, for each destination repository, the set of digests that were promoted into it
+// from sourceRepo.
+func (p *Publisher) imagesPromotedFrom(snap *catalog.Snapshot, sourceRepo string) map[string]map[string]bool {
+	byDestination := map[string]map[string]bool{}
+	for _, promotion := range p.Promotions.Of(snap, map[string]bool{sourceRepo: true}) {
+		if promotion.From.Repository != sourceRepo {
+			continue
+		}
+		destinationRepo := promotion.To.Repository
+		if byDestination[destinationRepo] == nil {
+			byDestination[destinationRepo] = map[string]bool{}
+		}
+		byDestination[destinationRepo][promotion.Target.GetDigest()] = true
+	}
+	return byDestination
 }
 
 // referrersAtSources returns the referrers that a ref's image has in its source repositories (see
@@ -66,22 +70,18 @@ func (p *Publisher) referrersAtSources(
 ) (found []*catalogv1.Descriptor, err error) {
 	for _, sourceRef := range p.promotedFrom(ref.Repository, rec.GetTarget().GetDigest()) {
 		atSource, err := p.FindReferrers(ctx, sourceRef, manifests, rec.GetReferrers(), limit-len(found))
-		switch {
-		case err == nil:
-			for _, referrer := range atSource.Found {
-				isSame := func(d *catalogv1.Descriptor) bool { return d.GetDigest() == referrer.GetDigest() }
-				if !slices.ContainsFunc(found, isSame) {
-					found = append(found, referrer)
-				}
+		if err != nil {
+			if ctx.Err() != nil || p.isRegistryDown(err) {
+				return nil, err
 			}
-		case ctx.Err() != nil, p.isRegistryDown(err):
-			return nil, err
-		default:
-			// For example, the agent may no longer read the source. That must not block the referrers in the ref's own
-			// repository.
+			// For example, the agent may no longer read the source. That must not block the referrers in the ref's
+			// own repository.
 			p.Logger.Warn("signatures were not looked for where an image was promoted from", "ref", ref.String(),
 				"repository", sourceRef.Repository, "error", err)
+			continue
 		}
+		// Several sources may have the same referrer.
+		found = append(found, exceptFor(atSource.Found, found)...)
 	}
 	return found, nil
 }

@@ -38,81 +38,101 @@ func (p *Publisher) Publish(
 ) (*catalogv1.Record, error) {
 	p.History.BeforePublish(ctx, ref.Repository)
 
-	// The lock on the ref is taken just before the proposal, and is released only after the result is stored:
-	// see AwaitPublish.
+	// propose runs within a tracing span, and sets these two variables for the code after it. It locks the ref
+	// just before the proposal. The lock is held until the result is stored, so that AwaitPublish can wait for that.
 	var referrers *foundReferrers
 	unlock := func() {}
 	defer func() { unlock() }()
 
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
-		target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, digest)
+		push, found, err := p.describePush(ctx, ref, digest, rec)
 		if err != nil {
 			return nil, err
 		}
-		referrers, err = p.FindReferrers(ctx, ref, closure.Manifests, nil /* known */, p.ReferrersLeft(ref, digest))
-		if err != nil {
-			return nil, err
-		}
-
-		// Without a notification, the time of the push stays unknown. If the time of its discovery were used,
-		// the push could win against pushes that really came later.
-		pushed, err := p.pushedAt(ref, digest)
-		if err != nil {
-			return nil, err
-		}
-		ordered, err := p.orderedAt(ctx, ref, digest, pushed)
-		if err != nil {
-			return nil, err
-		}
-
 		unlockRef, err := p.proposing.Lock(ctx, ref.String())
 		if err != nil {
 			return nil, err
 		}
-		unlock = unlockRef
-		return p.ProposePublish(ctx, &catalogv1.Publish{
-			Expect:     rec.GetRevision(),
-			Repository: ref.Repository,
-			Tag:        ref.Tag,
-			Target:     target,
-			Referrers:  referrers.Found,
-			Origin:     p.Config.Site,
-			PushedAt:   wording.Timestamp(pushed),
-			OrderedAt:  wording.Timestamp(ordered),
-		}, actor)
+		referrers, unlock = found, unlockRef
+		return p.ProposePublish(ctx, push, actor)
 	}
 	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "" /* link */, actor, propose)
 	if err != nil {
 		return nil, err
 	}
-
 	p.Events.Normal("Published", ref.String(),
 		fmt.Sprintf("%s as revision %d, by %s", digest, published.GetRevision(), actor))
 
-	// BaseRevision is the last revision that this site has applied to the tag. If it is older than rec, the site
-	// never received the image that the push replaces. Note that image as skipped, so that it is fetched later.
-	stored, err := p.Refs.Stored(ref)
-	if err == nil && rec != nil && stored.BaseRevision < rec.GetRevision() {
-		err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
-		p.Queue.Add(queue.KeyOf(ref))
-	}
-	if err != nil {
+	if err := p.noteIfSkipped(ref, rec, published); err != nil {
 		return published, err
 	}
-
-	// Some referrers could not be published. Queue the ref, so that a worker reports them.
 	if !referrers.LeftOut.IsEmpty() {
+		// Some referrers could not be published. Queue the ref, so that a worker reports them.
 		p.Queue.Add(queue.KeyOf(ref))
 	}
 
-	published = p.Desired.Project(published)
-	if len(published.GetReferrers()) > len(referrers.Found) {
+	forThisGroup := p.Desired.Project(published)
+	if len(forThisGroup.GetReferrers()) > len(referrers.Found) {
 		// Another member has published referrers that this registry lacks. So the record does not count as
 		// delivered until a worker has put them.
 		p.Queue.Add(queue.KeyOf(ref))
-		return published, nil
+		return forThisGroup, nil
 	}
-	return published, p.Refs.MarkDelivered(published, seenAt)
+	return forThisGroup, p.Refs.MarkDelivered(forThisGroup, seenAt)
+}
+
+// describePush reads an image and its referrers in this registry, and returns the message that publishes them
+// in place of the record replaced, which may be nil.
+func (p *Publisher) describePush(
+	ctx context.Context, ref catalog.Ref, digest string, replaced *catalogv1.Record,
+) (*catalogv1.Publish, *foundReferrers, error) {
+	target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, digest)
+	if err != nil {
+		return nil, nil, err
+	}
+	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil /* known */, p.ReferrersLeft(ref, digest))
+	if err != nil {
+		return nil, nil, err
+	}
+
+	// Without a notification, the time of the push stays unknown. If the time of its discovery were used, the
+	// push could win against pushes that really came later.
+	pushed, err := p.pushedAt(ref, digest)
+	if err != nil {
+		return nil, nil, err
+	}
+	ordered, err := p.orderedAt(ctx, ref, digest, pushed)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	return &catalogv1.Publish{
+		Expect:     replaced.GetRevision(),
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Target:     target,
+		Referrers:  referrers.Found,
+		Origin:     p.Config.Site,
+		PushedAt:   wording.Timestamp(pushed),
+		OrderedAt:  wording.Timestamp(ordered),
+	}, referrers, nil
+}
+
+// noteIfSkipped checks whether a push has replaced an image that this site never received. If so, it notes that
+// image as skipped and queues the ref, so that the image is fetched later. replaced may be nil.
+func (p *Publisher) noteIfSkipped(ref catalog.Ref, replaced, published *catalogv1.Record) error {
+	stored, err := p.Refs.Stored(ref)
+	if err != nil {
+		return err
+	}
+	// BaseRevision is the last revision that this site has applied to the tag.
+	if replaced == nil || stored.BaseRevision >= replaced.GetRevision() {
+		return nil
+	}
+
+	err = p.Deliverer.NoteSkipped(p.Desired.Project(published))
+	p.Queue.Add(queue.KeyOf(ref))
+	return err
 }
 
 // Undo brings back a deleted tag. rec is its tombstone, the record of the deletion. Undo publishes the last
@@ -187,7 +207,8 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 	}
 
 	if p.Desired.Catalog().Level() >= feature.Lifecycle {
-		// The first manifest is the target itself.
+		// Children lists the manifests below the target, and only newer catalogs store it. Manifests returns the
+		// target itself first.
 		push.Children = p.Content.Manifests(push.GetTarget().GetDigest())[1:]
 	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}
@@ -241,7 +262,7 @@ func (p *Publisher) proposeRecord(
 		return nil, false, causes.ErrChanged
 	case errors.Is(err, catalog.ErrUnchanged):
 		return results[0].Record, false, nil
-	case errors.Is(err, catalog.ErrHeld):
+	case errors.Is(err, catalog.ErrHeld): // The catalog holds a deletion back for now.
 		return nil, false, fmt.Errorf("%s: %w", operation, err)
 	}
 

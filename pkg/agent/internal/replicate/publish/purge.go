@@ -62,20 +62,11 @@ func (p *Publisher) pushedAt(ref catalog.Ref, digest string) (time.Time, error) 
 // mistyped digest would succeed at every site and remove nothing.
 func (p *Publisher) PlaceholderPin(ctx context.Context, pin catalog.Ref) (*catalogv1.Record, error) {
 	digest := catalog.PinnedDigest(pin.Tag)
-	known, err := p.Store.MayHold(pin.Repository, digest)
-	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
-	for rec := range p.Desired.Catalog().Repository(pin.Repository) {
-		known = known || slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Images(rec), isImage)
+	known, err := p.knowsImage(ctx, pin.Repository, digest)
+	if err != nil && !errors.Is(err, registry.ErrNotFound) {
+		return nil, err
 	}
-	if !known && p.Registry != nil {
-		_, err = p.Registry.Resolve(ctx, pin.Repository, digest)
-		known = err == nil
-	}
-
 	if !known {
-		if err != nil && !errors.Is(err, registry.ErrNotFound) {
-			return nil, err
-		}
 		return nil, status.Errorf(codes.NotFound, "%s is not known to have had the image %s; check the digest",
 			pin.Repository, digest)
 	}
@@ -84,4 +75,26 @@ func (p *Publisher) PlaceholderPin(ctx context.Context, pin catalog.Ref) (*catal
 		Tag:        pin.Tag,
 		Target:     &catalogv1.Descriptor{Digest: digest},
 	}, nil
+}
+
+// knowsImage reports whether the store, the catalog or the registry knows that a repository has or had an image.
+// An error of the store is returned only if the catalog lacks the image, and there is no registry to ask.
+func (p *Publisher) knowsImage(ctx context.Context, repo, digest string) (bool, error) {
+	inStore, storeErr := p.Store.MayHold(repo, digest)
+	if inStore {
+		return true, nil
+	}
+
+	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
+	for rec := range p.Desired.Catalog().Repository(repo) {
+		if slices.Contains(rec.GetHistory(), digest) || slices.ContainsFunc(catalog.Images(rec), isImage) {
+			return true, nil
+		}
+	}
+
+	if p.Registry == nil {
+		return false, storeErr
+	}
+	_, err := p.Registry.Resolve(ctx, repo, digest)
+	return err == nil, err
 }

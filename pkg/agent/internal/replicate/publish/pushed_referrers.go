@@ -26,14 +26,15 @@ func (p *Publisher) ManifestPushed(ctx context.Context, repo, digest string) err
 		// announced.go queue it again when it appears.
 		return p.handleDeletedContent(ctx, repo, digest)
 	}
-	if err != nil && !errors.Is(err, registry.ErrUnsupported) {
+	hasUnsupportedType := errors.Is(err, registry.ErrUnsupported)
+	if err != nil && !hasUnsupportedType {
 		return err
 	}
 
 	// The registry has the manifest, so the checks for its arrival can end.
 	p.Announced.NoteServed(queue.Key{Repository: repo, Digest: digest}, digest, askedAt)
-	if err != nil {
-		return nil // The manifest has an unsupported type.
+	if hasUnsupportedType {
+		return nil
 	}
 
 	parsed, err := registry.ParseManifest(manifest)
@@ -100,10 +101,15 @@ func (p *Publisher) handleChangedSubject(ctx context.Context, repo, subject, ref
 	p.referrerChanges.note(repo)
 
 	for rec := range p.Desired.Catalog().Repository(repo) {
-		if !catalog.Tombstone(rec) && !p.isDelivering(rec, referrer) && p.Content.IsUnder(ctx, rec, subject) {
+		if catalog.Tombstone(rec) || p.isDelivering(rec, referrer) {
+			continue
+		}
+		if p.Content.IsUnder(ctx, rec, subject) { // The subject is one of the record's manifests.
 			p.Queue.Add(queue.Key{Repository: repo, Tag: rec.GetTag()})
 		}
 	}
+
+	// An image that was promoted from this repository into another one gets the new referrer, too.
 	if p.Config.Headquarters() {
 		p.queuePromoted(ctx, repo, subject)
 	}

@@ -53,11 +53,8 @@ func (p *Publisher) FindReferrers(
 	ctx context.Context, ref catalog.Ref, manifests []registry.Manifest, known []*catalogv1.Descriptor, limit int,
 ) (*foundReferrers, error) {
 	result := &foundReferrers{Listed: map[string]bool{}}
-	isKnown := map[string]bool{}
+	isKnown := digestSet(known)
 	seen := map[string]bool{}
-	for _, d := range known {
-		isKnown[d.GetDigest()] = true
-	}
 
 	// Each round finds the referrers of the manifests that the previous round has found.
 	for len(manifests) > 0 {
@@ -79,29 +76,42 @@ func (p *Publisher) FindReferrers(
 			seen[d.GetDigest()] = true
 		}
 
-		if manifests, err = p.readReferrers(ctx, ref, listedKnown, result); err != nil {
+		knownManifests, err := p.readReferrers(ctx, ref, listedKnown, result)
+		if err != nil {
 			return nil, err
 		}
 
-		// A referrer that is gone or left out does not count against the limit, so several batches may be
-		// needed.
-		for limit > 0 && len(listedNew) > 0 {
-			batchSize := min(limit, len(listedNew))
-			foundBefore := len(result.Found)
-			more, err := p.readReferrers(ctx, ref, listedNew[:batchSize], result)
-			if err != nil {
-				return nil, err
-			}
-			manifests = append(manifests, more...)
-			listedNew = listedNew[batchSize:]
-			limit -= len(result.Found) - foundBefore
+		foundBefore := len(result.Found)
+		newManifests, err := p.readReferrersUpTo(ctx, ref, listedNew, limit, result)
+		if err != nil {
+			return nil, err
 		}
-		// The remaining new referrers exceed the limit.
-		result.LeftOut.Surplus += len(listedNew)
+		limit -= len(result.Found) - foundBefore
+		manifests = slices.Concat(knownManifests, newManifests)
 	}
 
 	slices.SortFunc(result.Found, byDigest)
 	return result, nil
+}
+
+// digestSet returns the set of the digests in a list.
+func digestSet(list []*catalogv1.Descriptor) map[string]bool {
+	set := map[string]bool{}
+	for _, d := range list {
+		set[d.GetDigest()] = true
+	}
+	return set
+}
+
+// exceptFor returns the referrers in list whose digests are not in excluded.
+func exceptFor(list, excluded []*catalogv1.Descriptor) (rest []*catalogv1.Descriptor) {
+	isExcluded := digestSet(excluded)
+	for _, d := range list {
+		if !isExcluded[d.GetDigest()] {
+			rest = append(rest, d)
+		}
+	}
+	return rest
 }
 
 func byDigest(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) }
@@ -153,61 +163,88 @@ func (p *Publisher) listReferrers(
 	return all, nil
 }
 
-// readReferrers reads the referrers in list, and returns the manifests that they consist of. It adds the
-// complete referrers to result.Found, and the reasons why others are unusable to result.LeftOut. It silently
-// skips referrers that no longer exist. A list can contain those, because a registry does not update fallback
-// tags.
+// readReferrersUpTo is like readReferrers, but stops when it has added limit referrers to result.Found. It
+// counts the rest of the list as surplus.
+func (p *Publisher) readReferrersUpTo(
+	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, limit int, result *foundReferrers,
+) (manifests []registry.Manifest, _ error) {
+	// A referrer that is gone or left out does not count against the limit, so several batches may be needed.
+	maxFound := len(result.Found) + limit
+	for len(result.Found) < maxFound && len(list) > 0 {
+		batchSize := min(maxFound-len(result.Found), len(list))
+		more, err := p.readReferrers(ctx, ref, list[:batchSize], result)
+		if err != nil {
+			return nil, err
+		}
+		manifests = append(manifests, more...)
+		list = list[batchSize:]
+	}
+	result.LeftOut.Surplus += len(list)
+	return manifests, nil
+}
+
+// readReferrers reads the referrers in list concurrently, and returns the manifests that they consist of. It adds
+// the complete referrers to result.Found, and the reasons why others are unusable to result.LeftOut.
 func (p *Publisher) readReferrers(
 	ctx context.Context, ref catalog.Ref, list []*catalogv1.Descriptor, result *foundReferrers,
 ) (manifests []registry.Manifest, err error) {
-	// The referrers are read concurrently. An error that concerns only one referrer goes into errs, and does
-	// not end the search.
-	closures := make([]registry.Closure, len(list))
-	errs := make([]error, len(list))
+	outcomes := make([]referrerOutcome, len(list))
 	err = wait.Each(ctx, len(list), func(ctx context.Context, i int) (err error) {
-		release, err := p.Content.ManifestLimiter.Acquire(ctx, list[i].GetSize())
-		if err != nil {
-			return err
-		}
-		defer release()
-
-		var target *catalogv1.Descriptor
-		target, closures[i], err = p.Content.ReadToPublish(ctx, ref.Repository, list[i].GetDigest())
-		switch {
-		case err == nil:
-		case target == nil && errors.Is(err, registry.ErrNotFound):
-			// The referrer's own manifest is missing, and not only a part of it. So the referrer was deleted.
-			errs[i] = errGone
-			err = nil
-		case p.isSingleReferrerError(ctx, ref, err):
-			errs[i] = fmt.Errorf("referrer %s: %w", list[i].GetDigest(), err)
-			err = nil
-			var size *causes.SizeError
-			if errors.As(errs[i], &size) {
-				// The full error would advise to build the image again, which does not help with a referrer.
-				errs[i] = errors.New("referrer: " + size.What())
-			}
-		}
+		outcomes[i], err = p.readReferrer(ctx, ref, list[i])
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 
-	for i, d := range list {
+	for i, outcome := range outcomes {
 		switch {
-		case errs[i] == nil:
-			result.Found = append(result.Found, d)
-			manifests = append(manifests, closures[i].Manifests...)
-		case !errors.Is(errs[i], errGone):
-			result.LeftOut.Reasons = append(result.LeftOut.Reasons, errs[i])
+		case outcome.isGone:
+			// A list can contain a deleted referrer, because a registry does not update fallback tags.
+		case outcome.leftOutReason != nil:
+			result.LeftOut.Reasons = append(result.LeftOut.Reasons, outcome.leftOutReason)
+		default:
+			result.Found = append(result.Found, list[i])
+			manifests = append(manifests, outcome.manifests...)
 		}
 	}
 	return manifests, nil
 }
 
-// errGone means that a listed manifest is no longer in the registry.
-var errGone = errors.New("gone")
+// referrerOutcome is the result of reading one referrer. At most one of its fields is set.
+type referrerOutcome struct {
+	manifests     []registry.Manifest // the manifests of a complete referrer
+	isGone        bool                // whether the referrer is no longer in the registry
+	leftOutReason error               // why the referrer can't be published
+}
+
+// readReferrer reads one referrer. An error that concerns only this referrer is part of the outcome. Any other
+// error is returned, and ends the search.
+func (p *Publisher) readReferrer(ctx context.Context, ref catalog.Ref, referrer *catalogv1.Descriptor) (referrerOutcome, error) {
+	release, err := p.Content.ManifestLimiter.Acquire(ctx, referrer.GetSize())
+	if err != nil {
+		return referrerOutcome{}, err
+	}
+	defer release()
+
+	target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, referrer.GetDigest())
+	if err == nil {
+		return referrerOutcome{manifests: closure.Manifests}, nil
+	}
+	if target == nil && errors.Is(err, registry.ErrNotFound) {
+		// The referrer's own manifest is missing, and not only a part of it. So the referrer was deleted.
+		return referrerOutcome{isGone: true}, nil
+	}
+	if !p.isSingleReferrerError(ctx, ref, err) {
+		return referrerOutcome{}, err
+	}
+
+	if size, ok := errors.AsType[*causes.SizeError](err); ok {
+		// The full error would advise to build the image again, which does not help with a referrer.
+		return referrerOutcome{leftOutReason: errors.New("referrer: " + size.What())}, nil
+	}
+	return referrerOutcome{leftOutReason: fmt.Errorf("referrer %s: %w", referrer.GetDigest(), err)}, nil
+}
 
 // isSingleReferrerError reports whether an error concerns only one referrer or one list, which can then be
 // left out. After any other error, such as that of a failing registry, the whole ref is tried again.
@@ -223,8 +260,8 @@ func (p *Publisher) isSingleReferrerError(ctx context.Context, ref catalog.Ref, 
 		// invalid.
 		return source.InvalidContent(err)
 	case ref.Tag == "":
-		// The caller is a command, so there are no earlier attempts to count. Only a refusal by one of the
-		// registry's pull rules counts as limited to the referrer.
+		// Only a command passes a ref without a tag, and it has no earlier attempts to count. Only a refusal by
+		// one of the registry's pull rules counts as limited to the referrer.
 		return errors.Is(err, registry.ErrPullRule)
 	case p.Queue.Failures(queue.KeyOf(ref)) < failuresBeforeLeftOut:
 		// The registry's error may be temporary, so try the whole ref again first.
@@ -284,33 +321,24 @@ func (p *Publisher) PublishReferrers(
 
 	// The new referrers are those in the ref's repository, and those in the repositories from which the image
 	// was promoted.
-	known := map[string]bool{}
-	for _, d := range rec.GetReferrers() {
-		known[d.GetDigest()] = true
-	}
-	isKnown := func(d *catalogv1.Descriptor) bool { return known[d.GetDigest()] }
-	added := slices.DeleteFunc(inRegistry.Found, isKnown)
-	for _, d := range added {
-		known[d.GetDigest()] = true
-	}
+	added := exceptFor(inRegistry.Found, rec.GetReferrers())
 	// The referrers in added use up part of the room that is left in the record.
 	limit := p.ReferrersLeft(ref, digest) - len(added)
 	atSources, err := p.referrersAtSources(ctx, ref, rec, closure.Manifests, limit)
 	if err != nil {
 		return false, nil, err
 	}
-	added = append(added, slices.DeleteFunc(atSources, isKnown)...)
+	added = append(added, exceptFor(atSources, slices.Concat(rec.GetReferrers(), added))...)
 
-	if len(added) == 0 {
-		if !inRegistry.LeftOut.IsEmpty() {
-			inRegistry.LeftOut.Revision = rec.GetRevision()
-			err = &inRegistry.LeftOut
-		}
-		return false, inRegistry.unlisted(rec), err
+	if len(added) > 0 {
+		err = p.AddReferrers(ctx, rec, added, p.Config.Site, p.Actor(ref))
+		return err == nil, nil, err
 	}
-
-	err = p.AddReferrers(ctx, rec, added, p.Config.Site, p.Actor(ref))
-	return err == nil, nil, err
+	if inRegistry.LeftOut.IsEmpty() {
+		return false, inRegistry.unlisted(rec), nil
+	}
+	inRegistry.LeftOut.Revision = rec.GetRevision()
+	return false, inRegistry.unlisted(rec), &inRegistry.LeftOut
 }
 
 // AddReferrers adds referrers to the record of an image at headquarters, and queues the ref. origin is this
