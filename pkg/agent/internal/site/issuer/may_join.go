@@ -54,7 +54,7 @@ func (i *Issuer) newUserToken(req *adminv1.CreateTokenRequest, user identity.ID)
 		return nil, status.Error(codes.InvalidArgument, "the token of a user has only a name and a positive lifetime")
 	}
 
-	// A user has no group or site. The token has the path of headquarters and the user's ID in their place.
+	// In a user's token, Group is the path of headquarters, and Site is the user's ID.
 	return &catalogv1.JoinToken{
 		Group:               i.Config.Group,
 		Site:                user.String(),

@@ -51,7 +51,6 @@ func (t *Table) HasSameOrNewer(wanted *catalogv1.Record) bool {
 // ForgetPruned removes the stored states of tags that are gone, once the catalog has pruned (removed) their
 // tombstones. A tombstone is the record of a deleted tag.
 func (t *Table) ForgetPruned(snap *catalog.Snapshot) error {
-
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {
 		if _, hasRecord := snap.Get(ref); !hasRecord && st.isPruned(snap) {

@@ -107,7 +107,7 @@ func (t *Table) stageWithinDepth(snap *catalog.Snapshot, repo, digest string, de
 		undoable = undoable || stage == Undoable
 
 		// If the image is a signature, it is held as long as the image that it signs.
-		// The record has held images only if its tag is that of a signature.
+		// For a record that is no signature, heldImagesWithinDepth finds nothing.
 		if catalog.TagDigest(record) == digest && depth > 0 {
 			held, err := t.heldImagesWithinDepth(snap, record, depth-1)
 			if err != nil {
