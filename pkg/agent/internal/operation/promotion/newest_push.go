@@ -254,7 +254,7 @@ func (pl *Planner) needsAnswer(site string, requested requestedRef, skipOffline 
 	case pl.wasPublishedAfterLoss(rec, site):
 		return false // the record counts as the newest push
 	case pl.Desired.ProbablySharesWith(site):
-		return false // the member has no registry other than this site's
+		return false // a push there would also be in this site's registry
 	}
 	return true
 }

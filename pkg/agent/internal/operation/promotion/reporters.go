@@ -148,7 +148,7 @@ func (pl *Planner) runningSubjects(groups []string, items []*catalogv1.RolloutIt
 
 	subjects := make([][]*adminv1.RunningSubject, len(groups))
 	for _, item := range items {
-		// replacedIn lists the images that the item replaces in a group, separated by spaces.
+		// replacedIn returns the digest that the item replaces in a group, or "" for a first release.
 		replacedIn := rollout.Replaced(pl.Node.Catalog(), pl.Env.Now(), item)
 		for i, group := range groups {
 			if !pl.subscribes(group, destinationRef(item)) {
@@ -158,7 +158,7 @@ func (pl *Planner) runningSubjects(groups []string, items []*catalogv1.RolloutIt
 				Repository:       item.GetRepository(),
 				Tag:              item.GetTag(),
 				Digest:           item.GetTarget().GetDigest(),
-				Replaced:         strings.Fields(replacedIn(group)),
+				Replaced:         strings.Fields(replacedIn(group)), // one digest, or none
 				ReleasedRevision: notReleasedYet,
 			})
 		}

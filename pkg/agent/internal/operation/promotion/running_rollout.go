@@ -85,7 +85,6 @@ func wasStartedWith(r *catalogv1.Rollout, parsed *plan.Plan, resolved *catalogv1
 	resolvedAtStart := proto.CloneOf(resolved)
 	resolvedAtStart.AllGroups = r.GetPlan().GetAllGroups()
 	for i, w := range resolvedAtStart.GetWaves() {
-
 		w.Groups = waves[i].GetGroups()
 		// An older leader does not set SoakNeedsContact, so ignore a difference in it.
 		w.SoakNeedsContact = waves[i].GetSoakNeedsContact()
