@@ -83,6 +83,11 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 		return s.readError(ctx, err)
 	}
 	defer blob.Close()
+	return s.sendInParts(ctx, blob, out.Send)
+}
+
+// sendInParts sends a blob in messages of at most partSize bytes.
+func (s *Service) sendInParts(ctx context.Context, blob io.Reader, send func(*seedv1.ReadSeedResponse) error) error {
 	for {
 		data, err := io.ReadAll(io.LimitReader(blob, partSize))
 		if err != nil {
@@ -91,7 +96,7 @@ func (s *Service) ReadSeed(req *seedv1.ReadSeedRequest, out grpc.ServerStreaming
 		if len(data) == 0 {
 			return nil
 		}
-		if err := out.Send(&seedv1.ReadSeedResponse{Data: data}); err != nil {
+		if err := send(&seedv1.ReadSeedResponse{Data: data}); err != nil {
 			return err
 		}
 	}

@@ -31,13 +31,19 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 	}
 
 	c.counts.blobs.Add(1)
+	return c.cacheBlobResult(ctx, digest, c.findBlobDamage(ctx, blob))
+}
+
+// findBlobDamage does the work of checkBlob, without the cache of the current repository.
+func (c *checker) findBlobDamage(ctx context.Context, blob *catalogv1.Descriptor) *local.Damage {
+	digest := blob.GetDigest()
 	size, err := c.auditor.Registry.StoredSize(ctx, c.repo, digest, blob.GetSize())
-	isCutShort := errors.Is(err, registry.ErrCutShort)
-	if !isCutShort { // a blob that seems cut short is judged below, by reading it
-		damage = c.auditor.damageOf(err, local.KindMissingBlob)
+	isCutShort := errors.Is(err, registry.ErrCutShort) // such a blob is judged below, by reading it
+	if err != nil && !isCutShort {
+		return c.auditor.damageOf(err, local.KindMissingBlob)
 	}
-	if damage == nil && size != blob.GetSize() {
-		damage = &local.Damage{
+	if size != blob.GetSize() {
+		return &local.Damage{
 			Kind:   local.KindWrongBytes,
 			Reason: fmt.Sprintf("it has %d bytes in the registry, not %d", size, blob.GetSize()),
 		}
@@ -45,11 +51,10 @@ func (c *checker) checkBlob(ctx context.Context, blob *catalogv1.Descriptor) (*l
 
 	// Read the whole blob in a deep check, and also if there is a sign of damage: the blob is cut short, or it
 	// is suspect. A suspect blob is one that was found damaged earlier and has not been repaired since.
-	needsRead := c.deep || isCutShort || c.auditor.Registry.IsSuspect(digest)
-	if damage == nil && needsRead {
-		damage = c.checkBlobBytes(ctx, digest, size)
+	if c.deep || isCutShort || c.auditor.Registry.IsSuspect(digest) {
+		return c.checkBlobBytes(ctx, digest, size)
 	}
-	return c.cacheBlobResult(ctx, digest, damage)
+	return nil
 }
 
 // cachedBlobResult returns the result of an earlier check of a blob in the current repository, and whether
@@ -85,16 +90,7 @@ func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64)
 		return knownDamage
 	}
 
-	hash := digests.New(digest)
-	counter := throttledCounter{ctx, c}
-	sent, err := c.auditor.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, counter))
-	damage := c.auditor.damageOf(err, local.KindMissingBlob)
-	if got := digests.Sum(hash); err == nil && got != digest {
-		damage = &local.Damage{Kind: local.KindWrongBytes, Reason: "its bytes in the registry have the digest " + got}
-		if sent < size {
-			damage.Reason = fmt.Sprintf("the registry lists it with %d bytes, but sends only %d", size, sent)
-		}
-	}
+	damage := c.readAndCompare(ctx, digest, size)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,6 +100,26 @@ func (c *checker) checkBlobBytes(ctx context.Context, digest string, size int64)
 		c.intact[key] = true
 	}
 	return damage
+}
+
+// readAndCompare reads a blob of the given size from the registry. It returns nil if the bytes match the digest.
+func (c *checker) readAndCompare(ctx context.Context, digest string, size int64) *local.Damage {
+	hash := digests.New(digest)
+	counter := throttledCounter{ctx, c}
+	sent, err := c.auditor.Registry.ReadFile(ctx, c.repo, digest, io.MultiWriter(hash, counter))
+	if err != nil {
+		return c.auditor.damageOf(err, local.KindMissingBlob)
+	}
+
+	got := digests.Sum(hash)
+	if got == digest {
+		return nil
+	}
+	reason := "its bytes in the registry have the digest " + got
+	if sent < size {
+		reason = fmt.Sprintf("the registry lists it with %d bytes, but sends only %d", size, sent)
+	}
+	return &local.Damage{Kind: local.KindWrongBytes, Reason: reason}
 }
 
 // throttledCounter is an io.Writer that counts the bytes that a checker reads, and limits their rate.
@@ -130,16 +146,15 @@ func (c *checker) checkForeign(
 	}
 
 	size, err := c.auditor.Registry.StatBlob(ctx, c.repo, digest)
-	if err == nil && size == layer.GetSize() {
-		return c.checkBlob(ctx, layer)
-	}
-
-	// If the layer is there with another size, no case applies, and it does not count as damaged.
 	switch {
 	case errors.Is(err, registry.ErrNotFound):
 		damage = c.absentForeignDamage(ctx, purpose, digest, err)
 	case err != nil:
 		damage = c.auditor.unreadableDamage(err)
+	case size == layer.GetSize():
+		return c.checkBlob(ctx, layer)
+	default:
+		// A foreign layer that is there with another size does not count as damaged.
 	}
 	return c.cacheBlobResult(ctx, digest, damage)
 }

@@ -120,6 +120,14 @@ func (l *defectList) add(isManifest bool, digest string, damage *local.Damage) {
 	l.items = append(l.items, defectOf(l.ref, isManifest, digest, damage, l.note))
 }
 
+// addUnlessForbidden is like add, but ignores that a rule of the registry forbids a pull. That is no defect for
+// attached content such as a signature, since no client runs it.
+func (l *defectList) addUnlessForbidden(isManifest bool, digest string, damage *local.Damage) {
+	if !damage.Forbidden {
+		l.add(isManifest, digest, damage)
+	}
+}
+
 // defectOf converts the damage of a manifest or blob into a defect of a ref. It appends note to the reason.
 func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Damage, note string) local.Defect {
 	return local.Defect{
@@ -136,91 +144,125 @@ func defectOf(ref catalog.Ref, isManifest bool, digest string, damage *local.Dam
 // checkRecord checks that the tag of a record points to its target, and that the registry lists its referrers.
 // Unless tagsOnly is set, it also checks all their manifests and blobs. rec is the record as it applies to this
 // group, and must not be deleted. checkRecord returns an error only if ctx has ended.
-func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (result refResult, err error) {
+func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOnly bool) (refResult, error) {
 	ref := catalog.RefOf(rec)
-	want := rec.GetTarget().GetDigest()
 	c.enterRepository(ref.Repository)
 	c.counts.refs.Add(1)
 
-	defects := &defectList{ref: ref}
-	defer func() { result.defects = defects.items }()
-
-	// A rule of the registry may forbid a pull. That is no defect for attached content such as a signature,
-	// since no client runs it. So addUnlessForbidden is used for all referrers, and also for the ref itself if
-	// PullRulesMatter is false.
-	addUnlessForbidden := func(isManifest bool, digest string, damage *local.Damage) {
-		if !damage.Forbidden {
-			defects.add(isManifest, digest, damage)
-		}
-	}
-	add := defects.add
-	if !c.auditor.Registry.PullRulesMatter(ref) {
-		add = addUnlessForbidden
+	rc := &recordCheck{checker: c, rec: rec, tagsOnly: tagsOnly, defects: &defectList{ref: ref}}
+	rc.addImageDamage = rc.defects.add
+	if !c.auditor.Registry.PullRulesMatter(ref) { // the ref itself is attached content
+		rc.addImageDamage = rc.defects.addUnlessForbidden
 	}
 
-	// The tag must exist, and point to the target of the record. refusal is set if a rule of the registry
-	// forbids the pull, for example until the image is scanned. The digest may then still be known.
-	resolved, refusal, err := c.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
+	err := rc.run(ctx)
+	return refResult{served: rc.served, referrers: rc.listedReferrers, defects: rc.defects.items}, err
+}
+
+// recordCheck is the state of one call of checkRecord.
+type recordCheck struct {
+	*checker
+	rec      *catalogv1.Record
+	tagsOnly bool
+
+	defects *defectList
+	// addImageDamage adds damage of the record's own image to defects.
+	addImageDamage addDamageFunc
+
+	served          string // the digest that the registry serves for the tag
+	listedReferrers []string
+	// refusal is set if a rule of the registry forbids the pull, for example until the image is scanned.
+	refusal error
+}
+
+// run checks the tag. If that is correct, it goes on with the image and the referrers.
+func (rc *recordCheck) run(ctx context.Context) error {
+	if isCorrect, err := rc.checkTag(ctx); err != nil || !isCorrect {
+		return err
+	}
+	if err := rc.checkImage(ctx); err != nil {
+		return err
+	}
+	return rc.checkReferrers(ctx)
+}
+
+// checkTag checks that the tag exists, and points to the target of the record.
+func (rc *recordCheck) checkTag(ctx context.Context) (isCorrect bool, _ error) {
+	ref := catalog.RefOf(rc.rec)
+	want := rc.rec.GetTarget().GetDigest()
+
+	// The digest may be known in spite of a refusal. If it is not, the refusal makes the tag unreadable.
+	resolved, refusal, err := rc.auditor.Registry.Client.Look(ctx, ref.Repository, ref.Tag)
 	if resolved == nil && err == nil {
 		err = refusal
 	}
 	switch {
 	case ctx.Err() != nil:
-		return result, ctx.Err()
+		return false, ctx.Err()
 	case errors.Is(err, registry.ErrNotFound):
-		defects.add(true /* isManifest */, want, c.notFoundDamage(ctx, ref, err))
-		return result, ctx.Err()
+		rc.defects.add(true /* isManifest */, want, rc.notFoundDamage(ctx, ref, err))
+		return false, ctx.Err()
 	case err != nil:
-		add(true /* isManifest */, want, c.auditor.unreadableDamage(err))
-		return result, nil
+		rc.addImageDamage(true /* isManifest */, want, rc.auditor.unreadableDamage(err))
+		return false, nil
 	}
 
-	result.served = resolved.GetDigest()
-	if result.served != want {
-		defects.items = append(defects.items, local.Defect{
+	rc.served = resolved.GetDigest()
+	rc.refusal = refusal
+	if rc.served != want {
+		rc.defects.items = append(rc.defects.items, local.Defect{
 			Ref:      ref,
 			Kind:     local.KindOtherDigest,
 			Digest:   want,
-			Served:   result.served,
+			Served:   rc.served,
 			Reason:   "the tag shows another digest",
 			Manifest: true,
 		})
-		return result, nil
+		return false, nil
 	}
+	return true, nil
+}
+
+// checkImage checks that clients may pull the record's image, and that its content is intact.
+func (rc *recordCheck) checkImage(ctx context.Context) error {
+	ref := catalog.RefOf(rc.rec)
+	digest := rc.rec.GetTarget().GetDigest()
 
 	// A rule of the registry may allow the pull of an index, but refuse the pull of one of its platforms.
-	if refusal == nil && !tagsOnly {
-		refusal = c.auditor.Registry.CheckPlatforms(ctx, ref, want)
+	if rc.refusal == nil && !rc.tagsOnly {
+		rc.refusal = rc.auditor.Registry.CheckPlatforms(ctx, ref, digest)
 	}
-	if errors.Is(refusal, registry.ErrPullRule) {
-		add(true /* isManifest */, want, c.auditor.unreadableDamage(&causes.RefusedError{Ref: ref, Err: refusal}))
-	}
-
-	if !tagsOnly {
-		if err := c.checkTarget(ctx, rec, rec.GetTarget(), add); err != nil {
-			return result, err
-		}
+	if errors.Is(rc.refusal, registry.ErrPullRule) {
+		damage := rc.auditor.unreadableDamage(&causes.RefusedError{Ref: ref, Err: rc.refusal})
+		rc.addImageDamage(true /* isManifest */, digest, damage)
 	}
 
-	// Check each referrer: its content, and that the registry lists it.
-	for _, referrer := range rec.GetReferrers() {
-		if !tagsOnly {
-			if err := c.checkTarget(ctx, rec, referrer, addUnlessForbidden); err != nil {
-				return result, err
+	if rc.tagsOnly {
+		return nil
+	}
+	return rc.checkTarget(ctx, rc.rec, rc.rec.GetTarget(), rc.addImageDamage)
+}
+
+// checkReferrers checks the content of each referrer, and that the registry lists it.
+func (rc *recordCheck) checkReferrers(ctx context.Context) error {
+	for _, referrer := range rc.rec.GetReferrers() {
+		if !rc.tagsOnly {
+			if err := rc.checkTarget(ctx, rc.rec, referrer, rc.defects.addUnlessForbidden); err != nil {
+				return err
 			}
 		}
 
-		damage, err := c.checkReferrerListed(ctx, rec, referrer)
+		damage, err := rc.checkReferrerListed(ctx, rc.rec, referrer)
 		if err != nil {
-			return result, err
+			return err
 		}
-		if damage == nil {
-			result.referrers = append(result.referrers, referrer.GetDigest())
+		if damage != nil {
+			rc.defects.add(true /* isManifest */, referrer.GetDigest(), damage)
 			continue
 		}
-		defects.add(true /* isManifest */, referrer.GetDigest(), damage)
+		rc.listedReferrers = append(rc.listedReferrers, referrer.GetDigest())
 	}
-	return result, nil
+	return nil
 }
 
 // notFoundDamage returns the damage of a ref that the registry failed to resolve with the "not found" error err.
@@ -305,65 +347,79 @@ func (c *checker) hasTag(ctx context.Context, ref catalog.Ref) bool {
 func (c *checker) checkTarget(
 	ctx context.Context, rec *catalogv1.Record, target *catalogv1.Descriptor, add addDamageFunc,
 ) error {
-	// The walk checks each manifest that it reads, and collects the blobs.
-	walkErrorAdded := false // whether add has been called for the manifest that stopped the walk
-	getManifest := func(ctx context.Context, digest string) (registry.Manifest, error) {
-		damage, err := c.checkManifest(ctx, digest)
-		if err != nil {
-			return registry.Manifest{}, err
-		}
-		if damage != nil {
-			add(true /* isManifest */, digest, damage)
-		}
-
-		manifest, err := c.readManifest(ctx, rec, target, digest)
-		walkErrorAdded = err != nil
-		if walkErrorAdded && damage == nil {
-			add(true /* isManifest */, digest, c.auditor.unreadableDamage(err))
-		}
-		return manifest, err
-	}
-
-	// Foreign layers are layers that a registry need not store.
-	var blobs, foreign []*catalogv1.Descriptor
-	isRequired := map[string]bool{}
-	collectBlobs := func(_ *registry.Descriptor, _ registry.Manifest, parsed registry.Parsed) error {
-		for _, blob := range parsed.Blobs {
-			if !isRequired[blob.GetDigest()] {
-				isRequired[blob.GetDigest()] = true
-				blobs = append(blobs, blob)
-			}
-		}
-		foreign = append(foreign, parsed.Foreign...)
-		return nil
-	}
-
-	err := c.auditor.Desired.Platforms.Walk(ctx, getManifest, target, collectBlobs)
+	w := &manifestWalk{checker: c, rec: rec, target: target, add: add, isOrdinary: map[string]bool{}}
+	err := c.auditor.Desired.Platforms.Walk(ctx, w.checkAndRead, target, w.collectBlobs)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if err != nil && !walkErrorAdded {
+	if err != nil && !w.stoppedAtDamage {
 		add(true /* isManifest */, target.GetDigest(), c.auditor.unreadableDamage(err))
 	}
+	return w.checkBlobs(ctx)
+}
 
+// manifestWalk is the state of one call of checkTarget. It checks each manifest that the walk reads, and collects
+// the blobs.
+type manifestWalk struct {
+	*checker
+	rec    *catalogv1.Record
+	target *catalogv1.Descriptor
+	add    addDamageFunc
+
+	// stoppedAtDamage is set if the walk has stopped at a manifest for which add has already been called.
+	stoppedAtDamage bool
+	// foreign has the layers that a registry need not store, and ordinary has all other blobs.
+	ordinary, foreign []*catalogv1.Descriptor
+	isOrdinary        map[string]bool // by digest
+}
+
+// checkAndRead checks a manifest in the registry, and returns it for the walk.
+func (w *manifestWalk) checkAndRead(ctx context.Context, digest string) (registry.Manifest, error) {
+	damage, err := w.checkManifest(ctx, digest)
+	if err != nil {
+		return registry.Manifest{}, err
+	}
+	if damage != nil {
+		w.add(true /* isManifest */, digest, damage)
+	}
+
+	manifest, err := w.readManifest(ctx, w.rec, w.target, digest)
+	if err != nil && damage == nil {
+		w.add(true /* isManifest */, digest, w.auditor.unreadableDamage(err))
+	}
+	w.stoppedAtDamage = err != nil
+	return manifest, err
+}
+
+// collectBlobs notes the blobs of a manifest that the walk has read.
+func (w *manifestWalk) collectBlobs(_ *registry.Descriptor, _ registry.Manifest, parsed registry.Parsed) error {
+	for _, blob := range parsed.Blobs {
+		if !w.isOrdinary[blob.GetDigest()] {
+			w.isOrdinary[blob.GetDigest()] = true
+			w.ordinary = append(w.ordinary, blob)
+		}
+	}
+	w.foreign = append(w.foreign, parsed.Foreign...)
+	return nil
+}
+
+// checkBlobs checks the collected blobs concurrently.
+func (w *manifestWalk) checkBlobs(ctx context.Context) error {
 	// A layer that is foreign in one manifest and an ordinary blob in another is checked as an ordinary blob.
-	foreign = slices.DeleteFunc(foreign, func(layer *catalogv1.Descriptor) bool {
-		return isRequired[layer.GetDigest()]
+	onlyForeign := slices.DeleteFunc(w.foreign, func(layer *catalogv1.Descriptor) bool {
+		return w.isOrdinary[layer.GetDigest()]
 	})
-	requiredCount := len(blobs)
-	blobs = append(blobs, foreign...)
+	blobs := append(w.ordinary, onlyForeign...)
 
-	// Check the blobs concurrently. The first requiredCount entries are ordinary blobs, and the rest are
-	// foreign layers.
 	damages := make([]*local.Damage, len(blobs))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(wait.ParallelSteps)
 	for i, blob := range blobs {
 		g.Go(func() (err error) {
-			if i < requiredCount {
-				damages[i], err = c.checkBlob(gctx, blob)
+			if w.isOrdinary[blob.GetDigest()] {
+				damages[i], err = w.checkBlob(gctx, blob)
 			} else {
-				damages[i], err = c.checkForeign(gctx, PurposeOf(rec, target.GetDigest()), blob)
+				damages[i], err = w.checkForeign(gctx, PurposeOf(w.rec, w.target.GetDigest()), blob)
 			}
 			return err
 		})
@@ -374,7 +430,7 @@ func (c *checker) checkTarget(
 
 	for i, damage := range damages {
 		if damage != nil {
-			add(false /* isManifest */, blobs[i].GetDigest(), damage)
+			w.add(false /* isManifest */, blobs[i].GetDigest(), damage)
 		}
 	}
 	return nil

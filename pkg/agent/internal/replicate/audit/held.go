@@ -59,7 +59,7 @@ func (x *Auditor) listHeldIn(snap *catalog.Snapshot, repo string) (out []heldCon
 			out = append(out, heldContent{rec: rec, reason: "it is held so that its deletion can be undone"})
 		}
 
-		// Case 2: a pin. HasAhead reports whether this site has fetched all content of the pin.
+		// Case 2: a pin whose content this site has fetched completely, which is what HasAhead reports.
 		isDeliveredPin := hasHold && catalog.IsPin(rec) && x.Refs.HasAhead(rec)
 		if isDeliveredPin {
 			out = append(out, heldContent{
@@ -155,10 +155,10 @@ func (x *Auditor) RepairHolds(ctx context.Context, ref catalog.Ref) error {
 			Target:     held.rec.GetTarget(),
 			Referrers:  held.rec.GetReferrers(),
 		})
-		isUnavailable := errors.Is(err, transfer.ErrNotFound) ||
+		isGoneEverywhere := errors.Is(err, transfer.ErrNotFound) ||
 			errors.Is(err, transfer.ErrDenied) ||
 			errors.Is(err, registry.ErrNotFound)
-		if held.mayBeOnlyCopy && isUnavailable {
+		if held.mayBeOnlyCopy && isGoneEverywhere {
 			// Another attempt would not help, so the loss is reported and the repair continues.
 			x.Events.Warning("Lost", ref.String(),
 				fmt.Sprintf("%s: %s, and no other site has it", held.rec.GetTarget().GetDigest(), held.reason))

@@ -34,7 +34,7 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 			continue
 		}
 
-		// Forbidden means that a rule of the registry refuses the pull.
+		// Forbidden means that a rule of the registry refuses the pull, so there is nothing to drop or to forget.
 		if defect.Forbidden {
 			blockers[defect.Digest] = "nothing is damaged; scan, sign or fix the image, as the registry requires"
 			// The new delivery asks the registry for a scan, and reports the refusal.
@@ -44,9 +44,9 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 			continue
 		}
 
-		isCorrupt := defect.Kind == local.KindWrongBytes || defect.Kind == local.KindUnreadable
+		// Several refs may share the content, but it is dropped only once.
 		location := defect.Ref.Repository + "@" + defect.Digest
-		if isCorrupt && defect.Digest != "" && !dropped[location] {
+		if hasDamagedCopy(defect) && !dropped[location] {
 			dropped[location] = true
 			why, err := x.dropDamaged(ctx, defect)
 			if err != nil {
@@ -65,6 +65,11 @@ func (x *Auditor) repair(ctx context.Context, defects []local.Defect) (blockers 
 		}
 	}
 	return blockers, nil
+}
+
+// hasDamagedCopy reports whether a defect names content that the registry has, but can't serve correctly.
+func hasDamagedCopy(d local.Defect) bool {
+	return d.Digest != "" && (d.Kind == local.KindWrongBytes || d.Kind == local.KindUnreadable)
 }
 
 // forgetContent makes the store forget that the registry has the manifest or blob of a defect, so that the
@@ -100,20 +105,23 @@ func (x *Auditor) recordLosses(defects []local.Defect) error {
 			continue
 		}
 
-		err := x.forgetContent(d)
-
-		// Mark the ref as failed, unless its image is still on its way. Such an image does not count as
-		// delivered anyway.
-		pending := x.Refs.Pending(d.Ref)
-		isOnItsWay := pending != nil && !states.Of(pending).IsLeftAlone()
-		if !isOnItsWay {
-			err = errors.Join(err, x.Refs.NoteLoss(d.Ref, causes.ContentDamaged(x.Config.Site)))
-		}
-		if err != nil {
+		if err := x.recordLoss(d); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// recordLoss forgets the lost content of a defect, and marks its ref as failed.
+func (x *Auditor) recordLoss(d local.Defect) error {
+	forgetErr := x.forgetContent(d)
+
+	// The agent still works on a pending ref, unless it leaves the tag alone on purpose.
+	pending := x.Refs.Pending(d.Ref)
+	if isOnItsWay := pending != nil && !states.Of(pending).IsLeftAlone(); isOnItsWay {
+		return forgetErr // the image does not count as delivered anyway
+	}
+	return errors.Join(forgetErr, x.Refs.NoteLoss(d.Ref, causes.ContentDamaged(x.Config.Site)))
 }
 
 // RepairImages queues a repair of each image that contains the blob with the given digest.
@@ -155,12 +163,7 @@ func (x *Auditor) repositoriesWith(digest string) (repos []string) {
 
 // dropDamaged removes a damaged manifest or blob from the registry, so that it can be uploaded again. If that
 // is impossible or may not be enough, it returns a blocker: a text that explains why, and what a person can
-// do. There are five cases:
-//   - The embedded registry removes the content itself.
-//   - A blob with wrong bytes in Harbor is left alone.
-//   - An intact manifest under an unreadable tag only gets advice.
-//   - Any other manifest, or an unreadable blob, is not deleted, but only uploaded again.
-//   - Any other blob is deleted through the registry's API.
+// do. The kind of the defect must be KindWrongBytes or KindUnreadable.
 func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker string, err error) {
 	if x.Registry.Embedded != nil {
 		dropped, err := x.Registry.Embedded.DropDamaged(ctx, defect.Digest)
@@ -172,26 +175,25 @@ func (x *Auditor) dropDamaged(ctx context.Context, defect local.Defect) (blocker
 	}
 
 	advice := removalAdvice(defect.Digest)
-	isCorruptBlob := !defect.Manifest && defect.Kind == local.KindWrongBytes
-	if x.Config.Registry.Type == registry.TypeHarbor && isCorruptBlob {
-		return "", nil // No blocker is needed: the delivery will fail, and its error contains the advice.
+	if isCorruptBlob := !defect.Manifest && defect.Kind == local.KindWrongBytes; isCorruptBlob {
+		if x.Config.Registry.Type == registry.TypeHarbor {
+			return "", nil // No blocker is needed: the delivery will fail, and its error contains the advice.
+		}
+		return x.deleteCorruptBlob(ctx, defect, advice)
 	}
 
 	// If the manifest can be read by its digest, only the tag is damaged.
-	if defect.Kind == local.KindUnreadable && defect.Manifest {
+	if defect.Manifest && defect.Kind == local.KindUnreadable {
 		if _, err := x.Registry.Manifest(ctx, defect.Ref.Repository, defect.Digest); err == nil {
 			return fmt.Sprintf("its manifest is intact; if the tag stays unreadable, remove the file "+
 				"repositories/%s/_manifests/tags/%s/current/link from the registry's storage",
 				x.Store.Name(defect.Ref.Repository), defect.Ref.Tag), nil
 		}
 	}
-	if defect.Kind == local.KindUnreadable || defect.Manifest {
-		// Deleting a manifest would delete all its tags. So the content is only uploaded again, which is
-		// enough for some registries.
-		return "the registry keeps its copy when the content is put again; " + advice, nil
-	}
 
-	return x.deleteCorruptBlob(ctx, defect, advice)
+	// A manifest or an unreadable blob is not deleted. Deleting a manifest would delete all its tags. The content
+	// is only uploaded again, which is enough for some registries.
+	return "the registry keeps its copy when the content is put again; " + advice, nil
 }
 
 // removalAdvice explains how a person can remove damaged content from the registry's storage.
@@ -240,8 +242,9 @@ func (x *Auditor) recordsContaining(ctx context.Context, digest string, location
 		}
 	}
 
-	// HeldRepository has no records of its own. But it may contain the staged or promoted images of any record
-	// that has Releases, so search these records too. snap.Marked yields them without reading the whole catalog.
+	// HeldRepository has no records of its own. But it may contain the staged or promoted images of any other
+	// repository. A record lists such images in its Releases. snap.Marked includes all records that have any, and
+	// avoids reading the whole catalog.
 	if slices.Contains(locations, registry.HeldRepository) {
 		for rec := range snap.Marked() {
 			_, wasVisited := slices.BinarySearch(locations, rec.GetRepository())

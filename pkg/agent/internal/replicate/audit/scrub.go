@@ -124,54 +124,77 @@ func (s *scrubber) saveState(force bool) {
 
 // finishPass runs the rest of the current pass. completed is false if ctx has ended first.
 func (s *scrubber) finishPass(ctx context.Context) (completed bool) {
-	begin := time.Now()
-	startFraction := max(fraction(s.state.At), s.state.Done)
-
-	// The rest of the pass should end on time, but may not run faster than scrubMaxSpeedup allows. It never takes
-	// longer than the interval, so that a shorter interval in the configuration takes effect at once.
-	minDuration := time.Duration(float64(s.interval/scrubMaxSpeedup) * (1 - startFraction))
-	duration := max(s.env.Until(s.state.Ends), minDuration)
-	duration = min(duration, s.interval)
-
-	// sleepUntil waits until the given fraction of the whole pass is due. It returns false if ctx has ended.
-	sleepUntil := func(due float64) bool {
-		offset := time.Duration(float64(duration) * (due - startFraction) / (1 - startFraction))
-		return wait.Sleep(ctx, time.Until(begin.Add(offset)))
-	}
-
+	schedule := s.scheduleRest()
 	for {
 		end := sliceEnd(s.state.At)
-		for item := range s.list(ctx, s.state.At, end) {
-			// Use item.Due, which spreads a repository's items over the time until the next repository. By
-			// their positions alone, they would all be due at almost the same time.
-			due := max(fraction(item.Prefix+item.Digest), item.Due)
-			if !sleepUntil(due) {
-				return false
-			}
-
-			for !s.check(ctx, item) {
-				if !wait.Sleep(ctx, scrubRetryDelay) {
-					return false
-				}
-			}
-			if ctx.Err() != nil {
-				return false // The check may have been incomplete.
-			}
-
-			s.state.At = item.Prefix + item.Digest
-			s.state.Done = item.Due
-			s.saveState(false /* force */)
+		if !s.finishSlice(ctx, schedule, end) {
+			return false
 		}
 
 		if isLastSlice := end == ""; isLastSlice {
 			const endOfPass = 1
-			return sleepUntil(endOfPass)
+			return schedule.sleepUntil(ctx, endOfPass)
 		}
-		if !sleepUntil(fraction(end)) {
+		if !schedule.sleepUntil(ctx, fraction(end)) {
 			return false
 		}
 		s.state.At = end
 	}
+}
+
+// finishSlice checks the remaining items before the position end, each when it is due. completed is false if ctx
+// has ended first.
+func (s *scrubber) finishSlice(ctx context.Context, schedule passSchedule, end string) (completed bool) {
+	for item := range s.list(ctx, s.state.At, end) {
+		// The positions of a repository's items all begin alike, so they would all be due at once. item.Due
+		// spreads them over the time until the next repository.
+		position := item.Prefix + item.Digest
+		if !schedule.sleepUntil(ctx, max(fraction(position), item.Due)) {
+			return false
+		}
+
+		for !s.check(ctx, item) {
+			if !wait.Sleep(ctx, scrubRetryDelay) {
+				return false
+			}
+		}
+		if ctx.Err() != nil {
+			return false // The check may have been incomplete.
+		}
+
+		s.state.At = position
+		s.state.Done = item.Due
+		s.saveState(false /* force */)
+	}
+	return true
+}
+
+// passSchedule spreads the rest of a pass evenly over a period of time.
+type passSchedule struct {
+	begin    time.Time
+	duration time.Duration
+	// done is the fraction of the whole pass that was finished at begin.
+	done float64
+}
+
+// scheduleRest returns the schedule for the rest of the current pass, which begins now.
+func (s *scrubber) scheduleRest() passSchedule {
+	begin := time.Now()
+	done := max(fraction(s.state.At), s.state.Done)
+
+	// The pass should end on time, but may not run faster than scrubMaxSpeedup allows.
+	minDuration := time.Duration(float64(s.interval/scrubMaxSpeedup) * (1 - done))
+	duration := max(s.env.Until(s.state.Ends), minDuration)
+	// If the interval in the configuration was shortened, that takes effect at once.
+	duration = min(duration, s.interval)
+
+	return passSchedule{begin: begin, duration: duration, done: done}
+}
+
+// sleepUntil waits until the given fraction of the whole pass is due. It returns false if ctx has ended.
+func (p passSchedule) sleepUntil(ctx context.Context, due float64) bool {
+	offset := time.Duration(float64(p.duration) * (due - p.done) / (1 - p.done))
+	return wait.Sleep(ctx, time.Until(p.begin.Add(offset)))
 }
 
 // MinBurst is the minimum burst of all rate limiters, in bytes. It is the size of the largest message.

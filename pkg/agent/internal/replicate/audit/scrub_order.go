@@ -57,9 +57,9 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 			}
 
 			// If after lies within this repository, the list resumes at its digest.
-			resumeAfter, isResumed := strings.CutPrefix(after, hash)
-			if !isResumed {
-				resumeAfter = ""
+			resumeAfter := ""
+			if digest, isWithin := strings.CutPrefix(after, hash); isWithin {
+				resumeAfter = digest
 			}
 
 			walk := func(ctx context.Context, w *window) { x.addContent(ctx, w, repoByHash[hash]) }
@@ -75,8 +75,8 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 }
 
 // wasReadRecently reports whether the scrub has found the bytes of a blob correct within the last half
-// interval, when it checked another repository. A registry stores a blob only once, so it need not be read
-// again.
+// interval. With this order, a blob comes up once for each repository that has it. But a registry stores it only
+// once, so it need not be read again.
 func (ic *ItemChecker) wasReadRecently(digest string) bool {
 	if ic.recentlyRead == nil {
 		ic.recentlyRead = lru.NewUnlocked[string, time.Time](maxRecentBlobs, nil)
@@ -87,10 +87,9 @@ func (ic *ItemChecker) wasReadRecently(digest string) bool {
 
 // withAllRepositories extends the item of a blob to all repositories that have the blob, according to the
 // store. A blob that is damaged in one repository is usually damaged in all of them, so they are repaired
-// together. The result has no Prefix, so that Check does not extend it again.
+// together.
 func (ic *ItemChecker) withAllRepositories(item scrubItem) scrubItem {
 	own := item.Repos
-	item.Prefix = ""
 	item.Repos = slices.Clone(own)
 	for _, repo := range ic.Auditor.repositoriesWith(digests.FromHex(item.Digest)) {
 		if !slices.Contains(own, repo) {

@@ -162,43 +162,62 @@ type ItemChecker struct {
 // false if the caller should try the item again later, because the registry does not answer or the repair has
 // failed.
 func (ic *ItemChecker) Check(ctx context.Context, item scrubItem) (done bool) {
-	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
 	digest := digests.FromHex(item.Digest)
-
-	// Other repositories may share a blob, so damage in it makes Check call itself again for all of them. In
-	// that second call the item has no Prefix, so there is no third call.
+	// An item with a Prefix was listed for a single repository, but others may have the same blob.
 	mayBeShared := item.Prefix != "" && !item.Manifest
 	wasRead := mayBeShared && ic.wasReadRecently(digest)
 
-	// If the blob was read recently, mark it as intact, so that the checker compares only its size.
-	c.intact[sha256.Sum256([]byte(digest))] = wasRead
+	damages, bytesRead, err := ic.findDamage(ctx, item, wasRead)
+	if err != nil {
+		return true // ctx has ended, so there is no point in another attempt.
+	}
+	switch {
+	case mayBeShared && len(damages) > 0:
+		item = ic.withAllRepositories(item)
+		damages, bytesRead, err = ic.findDamage(ctx, item, false /* trustBytes */)
+		if err != nil {
+			return true
+		}
+	case mayBeShared && !wasRead && bytesRead > 0:
+		ic.recentlyRead.Add(digest, time.Now())
+	}
 
-	damages := map[string]*local.Damage{} // by repository
+	ic.Metrics.Checked.Inc()
+	ic.Metrics.Bytes.Add(float64(bytesRead))
+	if len(damages) == 0 {
+		return true
+	}
+	return ic.tryRepair(ctx, item, digest, damages)
+}
+
+// findDamage checks an item in each of its repositories, and returns the damage by repository. If trustBytes is
+// set, it compares only the size of a blob. It returns an error only if ctx has ended.
+func (ic *ItemChecker) findDamage(
+	ctx context.Context, item scrubItem, trustBytes bool,
+) (damages map[string]*local.Damage, bytesRead int64, _ error) {
+	digest := digests.FromHex(item.Digest)
+	c := ic.Auditor.newChecker(!ic.shallow, ic.Limiter)
+	c.intact[sha256.Sum256([]byte(digest))] = trustBytes // a checker does not read a blob that it knows as intact
+
+	damages = map[string]*local.Damage{}
 	for _, repo := range item.Repos {
 		c.enterRepository(repo)
 		damage, err := ic.checkInCurrentRepository(ctx, c, item, digest)
 		if err != nil {
-			return true // ctx has ended, so there is no point in another attempt.
+			return nil, 0, err
 		}
 		// Forbidden means that a rule of the registry refuses the pull. Nothing is damaged then.
 		if damage != nil && !damage.Forbidden {
 			damages[repo] = damage
 		}
 	}
-	if mayBeShared && len(damages) > 0 {
-		return ic.Check(ctx, ic.withAllRepositories(item))
-	}
+	return damages, c.counts.bytes.Load(), nil
+}
 
-	// Remember a blob that this check has read and found correct.
-	if mayBeShared && !wasRead && c.counts.bytes.Load() > 0 {
-		ic.recentlyRead.Add(digest, time.Now())
-	}
-	ic.Metrics.Checked.Inc()
-	ic.Metrics.Bytes.Add(float64(c.counts.bytes.Load()))
-	if len(damages) == 0 {
-		return true
-	}
-
+// tryRepair makes one attempt to repair an item. done is false if the item should be tried again later.
+func (ic *ItemChecker) tryRepair(
+	ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage,
+) (done bool) {
 	// Try again later if the registry is down, since all content then looks damaged.
 	if ic.Auditor.Registry.Ping(ctx) != nil {
 		return false
@@ -224,13 +243,15 @@ func (ic *ItemChecker) checkInCurrentRepository(
 	ctx context.Context, c *checker, item scrubItem, digest string,
 ) (*local.Damage, error) {
 	if item.Manifest {
-		damage, err := c.checkManifest(ctx, digest)
+		if damage, err := c.checkManifest(ctx, digest); damage != nil || err != nil {
+			return damage, err
+		}
 		for _, owner := range item.Holds {
-			if err == nil && damage == nil {
-				damage, err = ic.checkHold(ctx, c, owner, digest)
+			if damage, err := ic.checkHold(ctx, c, owner, digest); damage != nil || err != nil {
+				return damage, err
 			}
 		}
-		return damage, err
+		return nil, nil
 	}
 
 	blob := &catalogv1.Descriptor{Digest: digest, Size: item.Size}
@@ -268,12 +289,34 @@ func (ic *ItemChecker) checkHold(ctx context.Context, c *checker, owner, digest 
 func (ic *ItemChecker) repair(
 	ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage,
 ) error {
+	defects, err := ic.affectedRefs(ctx, item, digest, damages)
+	if err != nil {
+		return err
+	}
+	if len(defects) == 0 {
+		return nil // No ref at this site contains the digest any more.
+	}
+
+	blockers, err := ic.Auditor.repair(ctx, defects)
+	if err != nil {
+		return err
+	}
+	ic.Metrics.Damaged.Inc()
+
+	ic.Auditor.Events.Warning("Scrubbed", defects[0].Ref.String(), describeRepair(digest, defects, blockers[digest]))
+	ic.Auditor.Logger.Warn("the registry lost or damaged content",
+		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
+	return nil
+}
+
+// affectedRefs returns a defect for each held image and each record that contains a damaged digest.
+func (ic *ItemChecker) affectedRefs(
+	ctx context.Context, item scrubItem, digest string, damages map[string]*local.Damage,
+) (defects []local.Defect, _ error) {
 	held, err := ic.Auditor.listHeld(ic.Auditor.Desired.Catalog())
 	if err != nil {
 		ic.Auditor.Logger.Warn("listing held content failed", "error", err)
 	}
-
-	var defects []local.Defect
 	for _, h := range held {
 		if damage := damages[h.location]; damage != nil && ic.Auditor.Content.IsUnder(ctx, h.rec, digest) {
 			defects = append(defects, defectOf(catalog.RefOf(h.rec), item.Manifest, digest, damage, "; "+h.reason))
@@ -292,27 +335,13 @@ func (ic *ItemChecker) repair(
 
 		isExpected, err := ic.shouldHave(ctx, rec)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		if !isExpected {
-			continue
+		if isExpected {
+			defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, damage, "" /* note */))
 		}
-		defects = append(defects, defectOf(catalog.RefOf(rec), item.Manifest, digest, damage, "" /* note */))
 	}
-	if len(defects) == 0 {
-		return nil // No ref at this site contains the digest any more.
-	}
-
-	blockers, err := ic.Auditor.repair(ctx, defects)
-	if err != nil {
-		return err
-	}
-	ic.Metrics.Damaged.Inc()
-
-	ic.Auditor.Events.Warning("Scrubbed", defects[0].Ref.String(), describeRepair(digest, defects, blockers[digest]))
-	ic.Auditor.Logger.Warn("the registry lost or damaged content",
-		"digest", digest, "reason", defects[0].Kind+": "+defects[0].Reason, "count", len(defects))
-	return nil
+	return defects, nil
 }
 
 // describeRepair returns the text of the event about a lost or damaged digest. defects must not be empty.

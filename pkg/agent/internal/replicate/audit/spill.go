@@ -46,10 +46,8 @@ func listSorted(
 			}
 
 			for item := range tempFile.merge(w.sorted()) {
-				// Stop after upTo, because the window has dropped items beyond it. The next walk finds them
-				// again.
-				if w.upTo != "" && item.Digest > w.upTo {
-					break
+				if w.isBeyond(item.Digest) {
+					break // The list has gaps from here on. The next walk fills them.
 				}
 				lastYielded = item.Digest
 				if !yield(item) {
@@ -57,10 +55,12 @@ func listSorted(
 				}
 			}
 
-			if tempFile != nil && tempFile.err != nil {
+			fileFailed := tempFile != nil && tempFile.err != nil
+			if !fileFailed && !w.hasDroppedItems() {
+				return
+			}
+			if fileFailed {
 				log.Warn("sorting digests in a temporary file failed; the scrub is slower", "error", tempFile.err)
-			} else if w.upTo == "" {
-				return // The window has dropped nothing, so the list is complete.
 			}
 
 			// The list is incomplete, so walk again, now without the file.
@@ -83,10 +83,22 @@ type spill struct {
 
 // sortedRun is a cursor over a list of items that is sorted by digest.
 type sortedRun struct {
-	// head is the current item. It is the zero value before the first call of next.
-	head scrubItem
+	// head is the current item. It is valid after the first call of advance, until ended is set.
+	head  scrubItem
+	ended bool
 	// next reads the next item into its argument. It returns io.EOF at the end of the run.
 	next func(*scrubItem) error
+}
+
+// advance makes the next item the head, or marks the run as ended.
+func (r *sortedRun) advance() error {
+	r.head = scrubItem{}
+	err := r.next(&r.head)
+	if errors.Is(err, io.EOF) {
+		r.ended = true
+		return nil
+	}
+	return err
 }
 
 // write appends the sorted items to the file as a new run. The first call creates the file. If ok is false,
@@ -135,37 +147,45 @@ func (s *spill) merge(inMemory []scrubItem) iter.Seq[scrubItem] {
 
 	runs := append(s.runs, newMemoryRun(inMemory))
 	return func(yield func(scrubItem) bool) {
-		// Each round takes the smallest digest from the head of every run that has it, and advances those runs.
-		// All heads are empty at first, so the first round only fills them, and yields nothing.
-		smallest := ""
-		for {
-			combined := window{items: map[string]*scrubItem{}} // only used to combine the items of one digest
-			for i, run := range runs {
-				if run.head.Digest != smallest {
-					continue
-				}
-				combined.addItem(run.head)
-
-				run.head = scrubItem{}
-				err := run.next(&run.head)
-				if errors.Is(err, io.EOF) {
-					runs[i] = nil // The run has ended, and is removed below.
-				} else if err != nil {
-					s.err = err
-					return
-				}
-			}
-			runs = slices.DeleteFunc(runs, func(run *sortedRun) bool { return run == nil })
-
-			if item := combined.items[smallest]; item != nil && !yield(*item) {
+		for _, run := range runs {
+			if err := run.advance(); err != nil {
+				s.err = err
 				return
 			}
+		}
+
+		for {
+			runs = slices.DeleteFunc(runs, func(run *sortedRun) bool { return run.ended })
 			if len(runs) == 0 {
 				return
 			}
-			smallest = slices.MinFunc(runs, compareHeads).head.Digest
+			item, err := takeSmallest(runs)
+			if err != nil {
+				s.err = err
+				return
+			}
+			if item != nil && !yield(*item) {
+				return
+			}
 		}
 	}
+}
+
+// takeSmallest advances each run whose head has the smallest digest, and returns these heads combined into one
+// item.
+func takeSmallest(runs []*sortedRun) (*scrubItem, error) {
+	smallest := slices.MinFunc(runs, compareHeads).head.Digest
+	combined := window{items: map[string]*scrubItem{}} // a window combines the items of one digest
+	for _, run := range runs {
+		if run.head.Digest != smallest {
+			continue
+		}
+		combined.addItem(run.head)
+		if err := run.advance(); err != nil {
+			return nil, err
+		}
+	}
+	return combined.items[smallest], nil
 }
 
 // newMemoryRun returns a run over sorted items in memory.

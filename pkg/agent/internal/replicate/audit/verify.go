@@ -41,7 +41,7 @@ const (
 // verification is the state of one call of Auditor.Verify. It has three steps:
 //
 //  1. checkAll finds the defects.
-//  2. If the request asks for a repair, repair has their refs delivered again, and checks them once more.
+//  2. If the request asks for a repair, repairInRounds has their refs delivered again, and checks them once more.
 //  3. report sends what still differs.
 //
 // A defect is one thing that is wrong with a ref, such as a missing tag or a damaged blob. The client gets it
@@ -105,38 +105,40 @@ func (x *Auditor) Verify(
 		return v.report() // A witness has only a catalog.
 	}
 
-	if err := x.Registry.Ping(ctx); err != nil {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		wholeSite := catalog.Ref{}
-		v.siteDefects = append(v.siteDefects,
-			defectOf(wholeSite, false /* isManifest */, "" /* digest */, x.unreadableDamage(err), "" /* note */))
-	} else if err := v.checkAll(ctx); err != nil {
+	if err := v.checkAll(ctx); err != nil {
 		return err
 	}
 
-	// A repair gives each blob that was found damaged earlier one more attempt. Without a repair, the refs
-	// that have lost content are only marked as failed.
-	if req.GetRepair() {
-		x.Registry.RetrySuspects()
-	} else if err := x.recordLosses(v.defects()); err != nil {
-		x.Logger.Warn("storing what verify has found failed", "error", err)
+	if !req.GetRepair() {
+		// The refs that have lost content are only marked as failed.
+		if err := x.recordLosses(v.defects()); err != nil {
+			x.Logger.Warn("storing what verify has found failed", "error", err)
+		}
+		return v.report()
 	}
 
-	// A damaged tag or manifest can hide more damage under it, which appears only after its repair. So the
-	// repair is repeated as long as new defects appear.
+	if err := v.repairInRounds(ctx); err != nil {
+		return err
+	}
+	return v.report()
+}
+
+// repairInRounds repeats the repair as long as new defects appear. A damaged tag or manifest can hide more damage
+// under it, which appears only after its repair.
+func (v *verification) repairInRounds(ctx context.Context) error {
+	// Give each blob that was found damaged earlier one more attempt.
+	v.auditor.Registry.RetrySuspects()
+
 	attempted := map[defectKey]bool{}
 	for range maxRepairRounds {
-		if !req.GetRepair() || !v.recordNewDefects(attempted) {
+		if anyNew := v.recordNewDefects(attempted); !anyNew {
 			break
 		}
 		if err := v.repair(ctx); err != nil {
 			return err
 		}
 	}
-
-	return v.report()
+	return nil
 }
 
 // desiredRecords yields the records that this site's registry should have. It leaves out the tags that the
@@ -176,6 +178,16 @@ func (v *verification) defects() (all []local.Defect) {
 
 // checkAll checks every ref, and then the held content. It stops early if the registry seems to be down.
 func (v *verification) checkAll(ctx context.Context) error {
+	if err := v.auditor.Registry.Ping(ctx); err != nil {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		wholeSite := catalog.Ref{}
+		v.siteDefects = append(v.siteDefects,
+			defectOf(wholeSite, false /* isManifest */, "" /* digest */, v.auditor.unreadableDamage(err), "" /* note */))
+		return nil
+	}
+
 	unreadableInARow := 0
 	for rec := range v.desiredRecords() {
 		result, err := v.checkRef(ctx, rec)
@@ -245,38 +257,45 @@ func (v *verification) checkHeld(ctx context.Context) error {
 // checkRef checks the tag of a record, and the other images that this site should have for it, such as a
 // staged image.
 func (v *verification) checkRef(ctx context.Context, record *catalogv1.Record) (refResult, error) {
-	// The projected record describes the tag as this site's group should have it.
 	projected := v.auditor.Desired.Project(record)
-	result := refResult{}
-	if projected.GetDeleted() {
-		// This group should not have the tag, so the ref is only counted.
-		v.checker.enterRepository(record.GetRepository())
-		v.checker.counts.refs.Add(1)
-	} else {
-		var err error
-		result, err = v.checker.checkRecord(ctx, projected, v.req.GetTagsOnly())
-		if err != nil {
-			return result, err
-		}
-
-		// Accept the defects of an image that this site may lack. Do not do so for "fanoutctl diff", which
-		// asks for tags only and must list every tag that differs.
-		if !v.req.GetTagsOnly() && v.auditor.Desired.MayLack(v.auditor.Config.Site, projected) {
-			result.defects = acceptExpired(result.defects)
-		}
-		if len(result.defects) == 1 && isTagDefect(result.defects[0]) {
-			v.explainTagDefect(catalog.RefOf(record), &result)
-		}
+	result, err := v.checkProjected(ctx, projected)
+	if err != nil {
+		return result, err
 	}
 
-	// Check the further images, such as staged ones. Only a record with Releases has any, and no site needs
-	// them if the record is optional, which means that it has expired.
-	if v.req.GetTagsOnly() || len(record.GetReleases()) == 0 || catalog.Optional(record) {
+	hasOtherImages := len(record.GetReleases()) > 0
+	hasExpired := catalog.Optional(record)
+	if v.req.GetTagsOnly() || !hasOtherImages || hasExpired {
 		return result, nil
 	}
 	aheadDefects, err := v.checker.checkAhead(ctx, record, projected)
 	result.defects = append(result.defects, aheadDefects...)
 	return result, err
+}
+
+// checkProjected checks a tag and its image. projected is the record as it applies to this site's group.
+func (v *verification) checkProjected(ctx context.Context, projected *catalogv1.Record) (refResult, error) {
+	if projected.GetDeleted() {
+		// This group should not have the tag, so the ref is only counted.
+		v.checker.enterRepository(projected.GetRepository())
+		v.checker.counts.refs.Add(1)
+		return refResult{}, nil
+	}
+
+	result, err := v.checker.checkRecord(ctx, projected, v.req.GetTagsOnly())
+	if err != nil {
+		return result, err
+	}
+
+	// Accept the defects of an image that this site may lack. Do not do so for "fanoutctl diff", which asks for
+	// tags only and must list every tag that differs.
+	if !v.req.GetTagsOnly() && v.auditor.Desired.MayLack(v.auditor.Config.Site, projected) {
+		result.defects = acceptExpired(result.defects)
+	}
+	if len(result.defects) == 1 && isTagDefect(result.defects[0]) {
+		v.explainTagDefect(catalog.RefOf(projected), &result)
+	}
+	return result, nil
 }
 
 // isTagDefect reports whether a defect is a tag that is missing, or that points to another digest.
@@ -339,8 +358,8 @@ func (v *verification) sendProgress(repairing bool, done, total uint64) error {
 	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Progress{Progress: progress}})
 }
 
-// repair queues the refs with defects, so that they are delivered again. It waits until each repair has
-// succeeded or has failed repairAttempts times, and then checks the refs again.
+// repair queues the refs with defects, so that they are delivered again. It waits for these deliveries, and then
+// checks the refs again.
 func (v *verification) repair(ctx context.Context) error {
 	all := v.defects()
 	refs := map[catalog.Ref]bool{}
@@ -354,6 +373,14 @@ func (v *verification) repair(ctx context.Context) error {
 	}
 	maps.Copy(v.blockers, blockers)
 
+	if err := v.awaitRepairs(ctx, refs); err != nil {
+		return err
+	}
+	return v.recheck(ctx)
+}
+
+// awaitRepairs waits until the repair of each ref has succeeded, or has failed repairAttempts times.
+func (v *verification) awaitRepairs(ctx context.Context, refs map[catalog.Ref]bool) error {
 	for {
 		openRepairs := uint64(0)
 		for ref := range refs {
@@ -365,7 +392,7 @@ func (v *verification) repair(ctx context.Context) error {
 			}
 		}
 		if openRepairs == 0 {
-			break
+			return nil
 		}
 
 		if err := v.sendProgress(true /* repairing */, uint64(len(refs))-openRepairs, uint64(len(refs))); err != nil {
@@ -375,36 +402,53 @@ func (v *verification) repair(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-
-	return v.recheck(ctx)
 }
 
 // recheck checks the mismatched refs and the held content again after a repair, against the current catalog.
 // It counts the repaired refs, and adds to each remaining defect why its repair fails.
 func (v *verification) recheck(ctx context.Context) error {
-	oldMismatches := v.mismatches
-
-	// Collect why deliveries fail, and the suggested fixes. Both maps are keyed by the ref as a string.
-	failureReasons := map[string]string{}
-	fixes := map[string]string{}
-	allPending, _ := v.auditor.Refs.AllPending()
-	for id, pending := range allPending {
-		failureReasons[id] = pending.GetReason()
-		if causes.Exact(pending.GetTrouble()) == cause.BlobDamaged {
-			failureReasons[id] = pending.GetTrouble().GetSummary()
-			fixes[id] = pending.GetTrouble().GetMend()
-		}
-	}
+	failures := v.deliveryFailures()
 
 	// Use a new checker, because the old one has cached the results from before the repair.
 	oldChecker := v.checker
 	v.checker = v.auditor.newChecker(oldChecker.deep, oldChecker.limiter)
-	v.mismatches = map[catalog.Ref]refResult{}
 	v.snap = v.auditor.Desired.Catalog()
 
+	if err := v.recheckMismatches(ctx, failures); err != nil {
+		return err
+	}
+	if err := v.recheckHeld(ctx, failures); err != nil {
+		return err
+	}
+	v.checker.counts.mergeFirstPass(&oldChecker.counts)
+	return nil
+}
+
+// deliveryFailure says why the delivery of a ref fails, and how a person can fix that. Both may be empty.
+type deliveryFailure struct{ reason, fix string }
+
+// deliveryFailures returns the failure of each pending ref, keyed by the ref as a string.
+func (v *verification) deliveryFailures() map[string]deliveryFailure {
+	failures := map[string]deliveryFailure{}
+	allPending, _ := v.auditor.Refs.AllPending()
+	for ref, pending := range allPending {
+		if trouble := pending.GetTrouble(); causes.Exact(trouble) == cause.BlobDamaged {
+			failures[ref] = deliveryFailure{reason: trouble.GetSummary(), fix: trouble.GetMend()}
+		} else {
+			failures[ref] = deliveryFailure{reason: pending.GetReason()}
+		}
+	}
+	return failures
+}
+
+// recheckMismatches checks the refs in v.mismatches again, and keeps only those that still differ.
+func (v *verification) recheckMismatches(ctx context.Context, failures map[string]deliveryFailure) error {
+	oldMismatches := v.mismatches
+	v.mismatches = map[catalog.Ref]refResult{}
 	for rec := range v.desiredRecords() {
 		ref := catalog.RefOf(rec)
-		if _, wasMismatch := oldMismatches[ref]; !wasMismatch {
+		old, wasMismatch := oldMismatches[ref]
+		if !wasMismatch {
 			continue
 		}
 
@@ -412,40 +456,38 @@ func (v *verification) recheck(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if len(result.defects) == 0 {
-			if len(oldMismatches[ref].defects) > 0 {
-				v.repaired++
-			}
-			if result.differsOnPurpose {
-				v.mismatches[ref] = result
-			}
-			continue
+		if len(old.defects) > 0 && len(result.defects) == 0 {
+			v.repaired++
 		}
-
-		id := ref.String()
+		failure := failures[ref.String()]
 		for i, d := range result.defects {
-			result.defects[i].Reason += repairNote(failureReasons[id], cmp.Or(v.blockers[d.Digest], fixes[id]))
+			result.defects[i].Reason += repairNote(failure.reason, cmp.Or(v.blockers[d.Digest], failure.fix))
 		}
-		v.mismatches[ref] = result
+		if len(result.defects) > 0 || result.differsOnPurpose {
+			v.mismatches[ref] = result
+		}
 	}
+	return nil
+}
 
-	// Check the held content again in the same way.
+// recheckHeld checks the held content again, and replaces v.heldDefects.
+func (v *verification) recheckHeld(ctx context.Context, failures map[string]deliveryFailure) error {
 	oldHeldDefects := v.heldDefects
 	v.heldDefects = map[catalog.Ref][]local.Defect{}
 	if err := v.checkHeld(ctx); err != nil {
 		return err
 	}
+
 	for ref := range oldHeldDefects {
-		if len(v.heldDefects[ref]) == 0 {
+		remaining := v.heldDefects[ref]
+		if len(remaining) == 0 {
 			v.repaired++
 		}
-		id := ref.String()
-		for i := range v.heldDefects[ref] {
-			v.heldDefects[ref][i].Reason += repairNote(failureReasons[id], fixes[id])
+		failure := failures[ref.String()]
+		for i := range remaining {
+			remaining[i].Reason += repairNote(failure.reason, failure.fix)
 		}
 	}
-
-	v.checker.counts.mergeFirstPass(&oldChecker.counts)
 	return nil
 }
 

@@ -5,72 +5,36 @@ import (
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// reporter sends the results of a verification, and sums them up on the way.
+type reporter struct {
+	*verification
+	// expected is the checksum of the tags in the catalog, and served is that of the tags in the registry.
+	expected, served catalog.Tally
+	outcome          Outcome
+}
+
 // report sends the differences in the order of refs, and then the summary. If the request asks for a list, it
 // also sends a message for each ref.
 func (v *verification) report() error {
-	// These tallies sum up the tags that the catalog expects and the tags that the registry serves.
-	var expected, served catalog.Tally
-	var outcome Outcome
-	sendDifference := func(d local.Defect) error {
-		m := d.Message()
-		outcome.Add(m)
-		return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Difference{Difference: m}})
+	r := &reporter{verification: v}
+	if err := r.sendDifferences(v.siteDefects); err != nil {
+		return err
 	}
-
-	for _, d := range v.siteDefects {
-		if err := sendDifference(d); err != nil {
+	for record := range v.desiredRecords() {
+		if err := r.reportRef(v.auditor.Desired.Project(record)); err != nil {
 			return err
 		}
 	}
-
-	for record := range v.desiredRecords() {
-		rec := v.auditor.Desired.Project(record)
-		ref := catalog.RefOf(rec)
-		want := catalog.TagDigest(rec)
-		referrers := catalog.ReferrersOf(rec)
-
-		result, isMismatch := v.mismatches[ref]
-		if want != "" {
-			expected.Add(ref.Repository, ref.Tag, want, referrers...)
-		}
-		// Only mismatches were kept. For any other ref, the registry serves what the record contains.
-		if !isMismatch && want != "" && v.auditor.Registry != nil {
-			result = refResult{served: want, referrers: referrers}
-		}
-		if result.served != "" {
-			served.Add(ref.Repository, ref.Tag, result.served, result.referrers...)
-		}
-
-		if v.req.GetList() && want != "" {
-			verified := &adminv1.VerifiedRef{
-				Ref:       ref.String(),
-				Want:      want,
-				Revision:  rec.GetRevision(),
-				Shown:     result.served,
-				Referrers: uint32(len(result.referrers)),
-			}
-			if err := v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: verified}}); err != nil {
-				return err
-			}
-		}
-		for _, d := range result.defects {
-			if err := sendDifference(d); err != nil {
-				return err
-			}
-		}
-	}
-
 	for _, ref := range slices.SortedFunc(maps.Keys(v.heldDefects), catalog.Ref.Compare) {
-		for _, d := range v.heldDefects[ref] {
-			if err := sendDifference(d); err != nil {
-				return err
-			}
+		if err := r.sendDifferences(v.heldDefects[ref]); err != nil {
+			return err
 		}
 	}
 
@@ -79,19 +43,71 @@ func (v *verification) report() error {
 		v.auditor.Events.Normal("Repaired", noRef,
 			phrase.Count(v.repaired, "ref")+" that differed from the catalog, by "+v.actor)
 	}
+	return r.sendSummary()
+}
 
-	// View is the checksum of what the catalog expects, and Shown is the checksum of what the registry serves.
-	// The state starts as "equal", and outcome.ApplyTo changes it if differences were sent.
-	done := v.summary("equal")
-	done.View = expected.Digest()
-	done.Shown = served.Digest()
-	if v.auditor.Registry == nil {
+// reportRef adds a ref to the checksums, and sends its messages. rec is the record as it applies to this group.
+func (r *reporter) reportRef(rec *catalogv1.Record) error {
+	ref := catalog.RefOf(rec)
+	want := catalog.TagDigest(rec)
+	referrers := catalog.ReferrersOf(rec)
+	shouldHaveTag := want != ""
+
+	// Only mismatches were kept. For any other ref, the registry serves what the record contains.
+	result, isMismatch := r.mismatches[ref]
+	if !isMismatch && shouldHaveTag && !r.isWitness() {
+		result = refResult{served: want, referrers: referrers}
+	}
+
+	if shouldHaveTag {
+		r.expected.Add(ref.Repository, ref.Tag, want, referrers...)
+	}
+	if result.served != "" {
+		r.served.Add(ref.Repository, ref.Tag, result.served, result.referrers...)
+	}
+
+	if r.req.GetList() && shouldHaveTag {
+		verified := &adminv1.VerifiedRef{
+			Ref:       ref.String(),
+			Want:      want,
+			Revision:  rec.GetRevision(),
+			Shown:     result.served,
+			Referrers: uint32(len(result.referrers)),
+		}
+		if err := r.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Ref{Ref: verified}}); err != nil {
+			return err
+		}
+	}
+	return r.sendDifferences(result.defects)
+}
+
+// sendDifferences sends a message for each defect, and adds it to the outcome.
+func (r *reporter) sendDifferences(defects []local.Defect) error {
+	for _, d := range defects {
+		m := d.Message()
+		r.outcome.Add(m)
+		if err := r.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Difference{Difference: m}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sendSummary sends the last message of the verification.
+func (r *reporter) sendSummary() error {
+	done := r.summary("equal")
+	done.View = r.expected.Digest()
+	done.Shown = r.served.Digest()
+	if r.isWitness() {
 		done.State = "witness"
 		done.Shown = ""
 	}
-	outcome.ApplyTo(done)
-	return v.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Done{Done: done}})
+	r.outcome.ApplyTo(done) // changes the state if differences were sent
+	return r.send(&adminv1.VerifyResponse{What: &adminv1.VerifyResponse_Done{Done: done}})
 }
+
+// isWitness reports whether this site has only a catalog, and no registry.
+func (r *reporter) isWitness() bool { return r.auditor.Registry == nil }
 
 // summary returns the last message of the verification, with the given state and the counts.
 func (v *verification) summary(state string) *adminv1.VerifyDone {

@@ -7,11 +7,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// isWithinAll reports whether a repository matches all of the scopes.
-//
 // A scope is a set of subscriptions. The scope of a group has its own and those of the groups below it, and
 // selects the group's view: the part of the catalog that it may see. To check that two catalogs agree about a
-// view, it is enough to compare their digests of it.
+// view, it is enough to compare their digests of it. This file computes these digests.
+
+// isWithinAll reports whether a repository matches all of the scopes.
 func isWithinAll(scopes []*catalogv1.Scope, repo string) bool {
 	for _, s := range scopes {
 		if !catalog.MatchScope(s, repo) {
@@ -77,7 +77,7 @@ func (x *Auditor) OwnView(within []*catalogv1.Scope) *adminv1.ViewResponse {
 		Epoch:    snap.Position().GetEpoch(),
 		Revision: snap.Position().GetRevision(),
 		View:     ViewDigest(snap, x.Config.Group, WholeCatalog(), snap.Partial(), within),
-		Scope:    snap.Demand(),
+		Scope:    snap.Demand(), // what this group has requested from its parent
 		Partial:  snap.Partial(),
 	}
 }

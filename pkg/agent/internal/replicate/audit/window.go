@@ -21,8 +21,7 @@ type scrubItem struct {
 	// Prefix is the hash of the repository's name. A pass (one scrub of the whole registry) checks the items
 	// in the order of Prefix followed by Digest. That string is the item's position.
 	Prefix string `json:"-"`
-	// Due is the fraction of the duration of a pass, from 0 to 1, at which the item is checked. The position,
-	// read as a fraction, gives such a time, too. The later of the two applies.
+	// Due is the earliest point in a pass at which the item is checked, from 0 (its start) to 1 (its end).
 	Due float64 `json:"-"`
 
 	// Holds are the repositories for which a hold tag protects this manifest from garbage collection.
@@ -45,6 +44,12 @@ type window struct {
 	items map[string]*scrubItem // by scrubItem.Digest
 	spill *spill                // nil if there is no temporary file
 }
+
+// hasDroppedItems reports whether the window has run out of room, so that another window must follow.
+func (w *window) hasDroppedItems() bool { return w.upTo != "" }
+
+// isBeyond reports whether a digest is in the range that the window has left to a later one.
+func (w *window) isBeyond(hexDigest string) bool { return w.hasDroppedItems() && hexDigest > w.upTo }
 
 // add records that repo must have the manifest or blob with the given digest.
 func (w *window) add(digest string, isManifest bool, size int64, repo string) {
@@ -81,16 +86,13 @@ func (w *window) addForeign(layer *catalogv1.Descriptor, repo string, purpose *t
 // reports whether the item did not have repo before. The item is nil if the digest is outside the bounds of
 // the window.
 func (w *window) ensureItem(digest string, isManifest bool, size int64, repo string) (item *scrubItem, isNewRepo bool) {
-	// Grow to twice scrubWindow. Even without a file, makeRoom then frees half of the items at once.
+	// makeRoom sorts all items, and may keep scrubWindow of them. So let twice as many collect, to call it rarely.
 	if len(w.items) >= 2*scrubWindow {
 		w.makeRoom()
 	}
 
 	hexDigest := digests.Hex(digest)
-	if hexDigest <= w.after {
-		return nil, false
-	}
-	if w.upTo != "" && hexDigest > w.upTo {
+	if hexDigest <= w.after || w.isBeyond(hexDigest) {
 		return nil, false
 	}
 
