@@ -22,8 +22,8 @@ func (a *Agent) loops() []loop {
 		a.space.Run,
 		a.recorder.Run,
 	}
-	// Headquarters is suspended, for example, while it waits for its restore. These loops have effects outside
-	// the agent, so they must pause during that time.
+	// The suspendable loops have effects outside the agent. So they pause while headquarters is suspended, for
+	// example while it waits for its restore.
 	suspendable := []loop{a.rollouts.Run, a.applyInitialAccess}
 
 	if len(a.Config.Notify) > 0 {
@@ -72,7 +72,9 @@ func (a *Agent) loops() []loop {
 			a.auditor.ScrubForever,
 		)
 	}
-	if r := a.embedded.readiness; r != nil && !r.isOnlyMember {
+
+	// In a group of several members, an embedded registry is ready only once it has caught up with the others.
+	if readiness := a.embedded.readiness; readiness != nil && !readiness.isOnlyMember {
 		loops = append(loops, a.awaitCatchUp)
 	}
 
@@ -132,9 +134,13 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if a.Registry != nil && !a.Config.Headquarters() {
 		loops = append(loops, a.leftovers.Run)
 	}
-	if auth := a.embedded.access.Auth; auth != nil && auth.Certificate != nil {
+
+	// An embedded registry that accepts client certificates needs the roles, even while no agent runs.
+	auth := a.embedded.access.Auth
+	if acceptsCertificates := auth != nil && auth.Certificate != nil; acceptsCertificates {
 		suspendable = append(suspendable, func(ctx context.Context) { a.embedded.persistRoles(ctx, a.member) })
 	}
+	// Only an embedded registry has rules for pulls.
 	if a.embedded.pulls != nil {
 		loops = append(loops, a.maintainPulls)
 	}

@@ -33,6 +33,7 @@ func (a *Agent) buildReplicate() error {
 	}
 
 	a.buildDeliverer()
+	a.buildAuditor()
 	a.buildHolds()
 	if err := errors.Join(a.openPublisher(), a.deliverer.LoadSkipped()); err != nil {
 		return err
@@ -81,7 +82,11 @@ func (a *Agent) buildSources() (err error) {
 	if err := a.buildOnDemand(server); err != nil {
 		return err
 	}
-	return a.buildTransferServer(server)
+	if err := a.buildTransferServer(server); err != nil {
+		return err
+	}
+	a.buildThrottle()
+	return nil
 }
 
 // buildOnDemand creates the part that serves pulls of images which this site does not keep, by fetching them
@@ -107,9 +112,7 @@ func (a *Agent) buildOnDemand(server *source.Server) error {
 	return a.onDemand.Register(a.Metrics)
 }
 
-// buildTransferServer creates the server that sends blobs and deltas to other sites, and the throttle that
-// applies the bandwidth budgets. The throttle belongs to the site layer, but it is created here because it
-// controls the fetcher and this server.
+// buildTransferServer creates the server that sends blobs and deltas to other sites.
 func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 	a.deltas, err = deltas.New(deltas.Deps{
 		Config:   a.Config,
@@ -117,8 +120,7 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 		Metrics:  a.Metrics,
 		Logger:   a.Logger,
 		DiskFull: func() bool { return a.space.DataRoom() < 0 },
-		// The meter belongs to a higher layer, and is only used for counting here. It exists already, because
-		// the node's connections use it.
+		// a.meter counts the traffic of this site. openPeers has created it already.
 		Saved: func(n int64) {
 			a.Counts.Saved.WithLabelValues(telemetry.SavedDelta).Add(float64(n))
 			a.meter.AddSaved(n)
@@ -134,7 +136,12 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 		Logger:     a.Logger,
 		Registerer: a.Metrics,
 	})
+	return err
+}
 
+// buildThrottle creates the throttle that applies the bandwidth budgets. It belongs with the parts of buildSite,
+// but it is created here because it controls the fetcher and the transfer server.
+func (a *Agent) buildThrottle() {
 	a.throttle = &budgets.Throttle{
 		Config:  a.Config,
 		Env:     a.env,
@@ -145,7 +152,6 @@ func (a *Agent) buildTransferServer(server *source.Server) (err error) {
 		Queue:   a.queue,
 		Logger:  a.Logger,
 	}
-	return err
 }
 
 // openHistory loads the stored facts about the earlier content of this site's registry.
@@ -168,8 +174,7 @@ func (a *Agent) openHistory() (err error) {
 	return err
 }
 
-// buildDeliverer creates the deliverer, which writes images to the registry, and the auditor, which checks and
-// repairs the registry's content.
+// buildDeliverer creates the deliverer, which writes images to the registry.
 func (a *Agent) buildDeliverer() {
 	a.deliverer = &deliver.Deliverer{
 		Config:          a.Config,
@@ -207,7 +212,10 @@ func (a *Agent) buildDeliverer() {
 			Logger:   a.Logger,
 		},
 	}
+}
 
+// buildAuditor creates the auditor, which checks and repairs the registry's content.
+func (a *Agent) buildAuditor() {
 	a.auditor = &audit.Auditor{
 		Config:       a.Config,
 		Env:          a.env,
@@ -276,7 +284,7 @@ func (a *Agent) openPublisher() (err error) {
 		Policies:   a.faults.Policies,
 		Promotions: a.promotions,
 		// The publisher must distinguish a copy that awaits its purge from a new push of the same image. Only
-		// the purger, in the layer above, can report whether it has already removed the image at this site.
+		// the purger, which is created later, knows whether it has already removed the image at this site.
 		HasRemoved:   func(repo, digest string) (bool, error) { return a.purger.HasRemoved(repo, digest) },
 		Published:    a.deltas.Published,
 		CheckProject: a.projects.BeforePublish,

@@ -69,24 +69,10 @@ func (a *Agent) buildSite() (err error) {
 // openRegistry creates the client of the site's registry, and also the registry itself if it is embedded. It
 // returns the registry's address, which is empty if the site has no registry.
 func (a *Agent) openRegistry() (address string, err error) {
-	settings := a.Config.Registry
-	clientCfg := setup.ConfiguredRegistry(settings)
-	if a.Names.Rules != nil {
-		clientCfg.Rename = a.Names.NameHere
-	}
-	// A new project gets the settings that it has at other sites. Only a.neighbors, which is created later,
-	// can ask for them.
-	clientCfg.NewProject = func(ctx context.Context, repo string) (registry.ProjectSettings, error) {
-		return a.neighbors.NewProject(ctx, repo)
-	}
-	clientCfg.MayWrite = a.mayWrite
-	clientCfg.UserAgent = userAgent(a.Version)
-	clientCfg.HeaderTimeout = cmp.Or(a.opts.RegistryTimeout, registryTimeout)
-	clientCfg.Logger = a.Logger
-	clientCfg.Env = a.env
-	clientCfg.ObeyRateLimit = true
+	clientCfg := a.registryClientConfig()
 
-	switch settings.Type {
+	var clientErr error
+	switch a.Config.Registry.Type {
 	case "none":
 		// The site is a witness.
 		return "", nil
@@ -95,13 +81,41 @@ func (a *Agent) openRegistry() (address string, err error) {
 			return "", err
 		}
 		a.registryCert = a.embedded.access.Cert
-		_, address, _ = strings.Cut(cmp.Or(serving.ClientURL(a.Config), a.Embedded.URL()), "://")
-		a.Registry, err = a.Embedded.Client(clientCfg)
+		url := cmp.Or(serving.ClientURL(a.Config), a.Embedded.URL())
+		_, address, _ = strings.Cut(url, "://")
+		a.Registry, clientErr = a.Embedded.Client(clientCfg)
 	default:
 		address = clientCfg.URL
-		a.Registry, err = registry.New(clientCfg)
+		a.Registry, clientErr = registry.New(clientCfg)
 	}
 
+	a.buildLocalRegistry()
+	return address, errors.Join(clientErr, a.registry.LoadSuspects())
+}
+
+// registryClientConfig returns the configuration of the client through which the agent uses its registry.
+func (a *Agent) registryClientConfig() registry.Config {
+	cfg := setup.ConfiguredRegistry(a.Config.Registry)
+	if a.Names.Rules != nil {
+		cfg.Rename = a.Names.NameHere
+	}
+	// A new project gets the settings that it has at other sites. Only a.neighbors, which is created later,
+	// can ask for them.
+	cfg.NewProject = func(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+		return a.neighbors.NewProject(ctx, repo)
+	}
+	cfg.MayWrite = a.mayWrite
+	cfg.UserAgent = userAgent(a.Version)
+	cfg.HeaderTimeout = cmp.Or(a.opts.RegistryTimeout, registryTimeout)
+	cfg.Logger = a.Logger
+	cfg.Env = a.env
+	cfg.ObeyRateLimit = true
+	return cfg
+}
+
+// buildLocalRegistry creates a.registry, which wraps the plain client a.Registry with the state that this site
+// keeps about its registry.
+func (a *Agent) buildLocalRegistry() {
 	a.registry = &local.Registry{
 		Client:       a.Registry,
 		Headquarters: a.Config.Headquarters(),
@@ -116,12 +130,9 @@ func (a *Agent) openRegistry() (address string, err error) {
 		// other sites.
 		RepairImages: func(ctx context.Context, digest string) error { return a.auditor.RepairImages(ctx, digest) },
 	}
-
 	if a.Embedded != nil {
 		a.registry.Embedded = a.Embedded
 	}
-	// err is the result of creating the client in the switch above.
-	return address, errors.Join(err, a.registry.LoadSuspects())
 }
 
 // mayWrite reports whether the agent may change a repository now. All changes are forbidden while headquarters
@@ -138,8 +149,8 @@ func (a *Agent) mayWrite(repository string) (done func(), ok bool) {
 func userAgent(version string) string { return "fanoutd/" + version }
 
 // buildEvents creates the event log, and the explainer that turns errors into texts for people. The explainer
-// belongs to the model layer. It is created here because it needs the registry's address, and an embedded
-// registry has an address only after it is opened.
+// can't be created earlier, because it needs the registry's address, and an embedded registry has an address
+// only after it is opened.
 func (a *Agent) buildEvents(address string) {
 	a.explainer = &causes.Explainer{
 		Config:    a.Config,
@@ -149,6 +160,7 @@ func (a *Agent) buildEvents(address string) {
 		Roster:    a.Node.Roster,
 		HeldBytes: func(project string) int64 { return a.registry.HeldBytes(a.Node.Catalog(), project) },
 	}
+	// A configuration that comes from a file prints as the path of that file.
 	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {
 		a.explainer.ConfigFile = file.String()
 	}
@@ -258,10 +270,8 @@ func (a *Agent) openNotifyAndSharing() (err error) {
 const namesKey = "names"
 
 // claimNames prepares the rules of registry.names, which give repositories other names in this site's
-// registry. It records an event if the rules have changed since the last start.
-//
-// The rules may map two repositories to the same name, and the first repository to claim that name owns it. So
-// claimNames makes the first claims: for the agent's own repositories, and for those that already have tags.
+// registry. It records an event if the rules have changed since the last start, and then lets the existing
+// repositories claim their names.
 func (a *Agent) claimNames() error {
 	if a.Registry == nil {
 		return nil
@@ -291,6 +301,12 @@ func (a *Agent) claimNames() error {
 	if a.Names.Rules == nil {
 		return nil
 	}
+	return a.makeFirstClaims(repos)
+}
+
+// makeFirstClaims claims the names of the agent's own repositories, and of those in repos that already have tags.
+// The rules may map two repositories to the same name, and the first repository to claim that name owns it.
+func (a *Agent) makeFirstClaims(repos []string) error {
 	ownRepos := []string{registry.MarkerRepository, registry.ScratchRepository, registry.HeldRepository}
 	for _, repo := range append(ownRepos, repos...) {
 		hasTags, err := a.refs.HasTags(repo)

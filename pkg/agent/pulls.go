@@ -17,41 +17,46 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// updatePullRules gives the embedded registry the catalog's rules about who may pull. It copies no rules until
-// the raft log is replayed.
+// updatePullRules gives the embedded registry the catalog's rules about who may pull. The registry stores them
+// in registry.data, so that it has them while no agent runs.
 //
-// The registry stores the rules in registry.data, so that it has them while no agent runs. updatePullRules
-// also decides whether the stored rules are "in doubt", which means that they may be out of date. The registry
-// then refuses anonymous pulls and pull accounts.
+// The stored rules are "in doubt" if they may be out of date. The registry then refuses anonymous pulls and
+// pull accounts.
 func (a *Agent) updatePullRules() {
-	replayed := a.member.Replayed()
+	// The catalog is out of date until the raft log is replayed.
+	isCatalogCurrent := a.member.Replayed()
 	ruleStore := a.embedded.pulls
-	switch {
-	case a.member.AccessInDoubt():
-		// This headquarters has lost its data, or is being restored.
-		mayBeOutdated := a.pullRulesMayBeOutdated()
 
-		// The rules are never in doubt without registry.auth. Clients that push are then anonymous too, and
-		// must be able to read.
-		ruleStore.SetDoubt(a.Config.Registry.Auth.Enabled() && mayBeOutdated)
-		if replayed && !ruleStore.InDoubt() {
+	if isRecovering := a.member.AccessInDoubt(); isRecovering {
+		// This headquarters has lost its data, or is being restored.
+		ruleStore.SetDoubt(a.shouldDoubtPullRules())
+		if isCatalogCurrent && !ruleStore.InDoubt() {
 			ruleStore.Update(a.Node.Catalog(), a.Names)
 		}
-	case replayed:
+		return
+	}
+
+	if isCatalogCurrent {
 		ruleStore.Update(a.Node.Catalog(), a.Names)
 		ruleStore.SetDoubt(false)
 	}
 }
 
-// pullRulesMayBeOutdated reports whether the registry's stored rules may be out of date, at a headquarters that has
+// shouldDoubtPullRules reports whether to put the registry's stored rules in doubt, at a headquarters that has
 // lost its data or is being restored.
-func (a *Agent) pullRulesMayBeOutdated() bool {
-	// Once a restore has begun, even a disk that only the registry uses is assumed to come from a backup.
-	if isRestoring := a.boot.HasSavedCatalog() || a.Node.Catalog().Founded(); isRestoring {
+func (a *Agent) shouldDoubtPullRules() bool {
+	// Without registry.auth, clients that push are anonymous too, and must still be able to read.
+	if !a.Config.Registry.Auth.Enabled() {
+		return false
+	}
+
+	// A restore has begun if a saved catalog waits on the disk, or if there is a catalog again (Founded). All
+	// disks are then assumed to come from a backup, even one that only the registry uses.
+	if a.boot.HasSavedCatalog() || a.Node.Catalog().Founded() {
 		return true
 	}
 
-	// If the registry's data is inside dataDir, it shares the fate of the agent's data.
+	// The agent's data was lost. That affects the stored rules only if they are inside the same directory.
 	dataDirPrefix := filepath.Clean(a.Config.DataDir) + string(filepath.Separator)
 	return strings.HasPrefix(a.Config.Registry.Data, dataDirPrefix)
 }
@@ -82,9 +87,9 @@ func (a *Agent) maintainPulls(ctx context.Context) {
 // pullState returns the part of this site's report that concerns pulls. It first updates the rules of an embedded
 // registry, so that the report is current.
 func (a *Agent) pullState() *treev1.PullState {
+	// The state comes from the part that controls who may pull: the guard of a Harbor's projects, or the rules
+	// of an embedded registry.
 	state := a.harborGuard.State()
-
-	// An embedded registry has its own rules, whose state replaces that of the guard for Harbor.
 	if a.embedded.pulls != nil {
 		a.updatePullRules()
 		state = a.embedded.pulls.State()

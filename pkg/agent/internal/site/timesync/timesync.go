@@ -64,12 +64,8 @@ func (c *Checker) Run(ctx context.Context) {
 		if c.Clock.Doubt() != nil && time.Since(askedAt) >= pause {
 			readings := c.collectReadings(ctx)
 			c.Clock.Compare(readings...)
-			maxPause := unansweredPause
-			if len(readings) > 0 {
-				maxPause = answeredPause
-			}
 			askedAt = time.Now()
-			pause = min(2*pause+time.Second, maxPause)
+			pause = nextPause(pause, len(readings) > 0)
 		}
 
 		// If the doubt has begun, changed or ended, store the time now, and ask again without a pause.
@@ -91,6 +87,15 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 }
 
+// nextPause returns the pause before the next round of requests, given the pause before the last round.
+func nextPause(last time.Duration, wasAnswered bool) time.Duration {
+	limit := unansweredPause
+	if wasAnswered {
+		limit = answeredPause
+	}
+	return min(2*last+time.Second, limit)
+}
+
 func (c *Checker) save() {
 	// Other parts of the agent report a failing disk, so a debug message is enough.
 	if err := c.Clock.Save(); err != nil {
@@ -108,69 +113,117 @@ func (c *Checker) logDoubt(doubt *clock.Doubt) {
 		"reason", condition.GetSummary(), "to_do", condition.GetMend())
 }
 
+// relation describes how another agent is related to this one.
+type relation int
+
+const (
+	learnedParent relation = iota
+	configuredParent
+	otherMember
+	childGroup
+)
+
+// request asks one agent for its time.
+type request struct {
+	agent    adminv1.AdminServiceClient
+	relation relation
+	// reading is the agent's answer. It stays empty if the agent does not answer.
+	reading clock.Reading
+}
+
 // collectReadings asks the parents, the other members and some child groups for their time. It returns the
 // readings that count, at most one for each site.
 func (c *Checker) collectReadings(ctx context.Context) []clock.Reading {
-	// The code below identifies an agent by its index in agents. The order is: parents at learned addresses,
-	// parents at configured addresses, other members, and child groups.
-	var agents []adminv1.AdminServiceClient
-	above := c.Node.Above()
-	for _, addr := range slices.Concat(above.Learned(), above.Configured(), c.Node.OtherAddresses()) {
-		agents = append(agents, c.Router.Member(ctx, addr))
-	}
+	requests := c.requestsToParentsAndMembers(ctx)
+	toChildren, hasNoGroupsBelow := c.requestsToChildren()
+	requests = append(requests, toChildren...)
+	sendAll(ctx, requests)
 
-	firstChildIndex := len(agents)
-	// The catalog may lack some groups until the raft log has been replayed. Until then, assume that there are
-	// groups below.
-	hasNoGroupsBelow := c.Node.Replayed()
-	for g := range c.Node.Catalog().Groups() {
-		hasNoGroupsBelow = hasNoGroupsBelow && g.GetPath() == c.Config.Group
-		next, ok := c.Node.Toward(g.GetPath())
-		isChild := ok && next.Group == g.GetPath()
-		if isChild && len(agents) < firstChildIndex+maxGroupsBelow {
-			agents = append(agents, c.Router.Child(next.Group))
-		}
+	var readings []clock.Reading
+	for _, req := range requests {
+		readings = append(readings, req.reading)
 	}
-
-	// Ask all agents concurrently. An agent that does not answer leaves its reading empty.
-	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
-	defer cancel()
-	readings := make([]clock.Reading, len(agents))
-	learnedCount := len(above.Learned())
-	var askingLearned, askingOthers sync.WaitGroup
-	for i, agent := range agents {
-		asking := &askingOthers
-		if i < learnedCount {
-			asking = &askingLearned
-		}
-		asking.Go(func() {
-			response, err := agent.Version(ctx, &adminv1.VersionRequest{})
-			if err != nil || !response.GetNow().IsValid() {
-				return
-			}
-			// An agent sets MachineTime only if it doubts its own clock, and has not learned the time from
-			// another agent.
-			readings[i] = clock.Reading{
-				Site:    response.GetSite(),
-				Time:    cmp.Or(response.GetMachineTime(), response.GetNow()).AsTime(),
-				Doubted: response.GetMachineTime() != nil,
-				Below:   i >= firstChildIndex,
-			}
-		})
-	}
-
-	// If a configured parent has answered, wait only briefly for the learned addresses.
-	askingOthers.Wait()
-	configuredReadings := readings[learnedCount : learnedCount+len(above.Configured())]
-	if slices.ContainsFunc(configuredReadings, func(r clock.Reading) bool { return r.Site != "" }) {
-		grace := time.AfterFunc(learnedGrace, cancel)
-		defer grace.Stop()
-	}
-	askingLearned.Wait()
-
 	return slices.DeleteFunc(oncePerSite(readings), func(r clock.Reading) bool {
 		return !c.isEvidence(r, hasNoGroupsBelow)
 	})
+}
+
+// requestsToParentsAndMembers returns a request for each address of a parent or of another member.
+func (c *Checker) requestsToParentsAndMembers(ctx context.Context) []*request {
+	parents := c.Node.Above()
+	members := c.Node.OtherAddresses()
+
+	var requests []*request
+	for _, addr := range parents.Learned() {
+		requests = append(requests, &request{agent: c.Router.Member(ctx, addr), relation: learnedParent})
+	}
+	for _, addr := range parents.Configured() {
+		requests = append(requests, &request{agent: c.Router.Member(ctx, addr), relation: configuredParent})
+	}
+	for _, addr := range members {
+		requests = append(requests, &request{agent: c.Router.Member(ctx, addr), relation: otherMember})
+	}
+	return requests
+}
+
+// requestsToChildren returns requests for up to maxGroupsBelow groups that are attached directly to this agent.
+// It also reports whether it is certain that there are no groups below this one, attached or not.
+func (c *Checker) requestsToChildren() (requests []*request, hasNoGroupsBelow bool) {
+	// The catalog may lack some groups until the raft log has been replayed. Until then, assume that there are
+	// groups below.
+	hasNoGroupsBelow = c.Node.Replayed()
+	for g := range c.Node.Catalog().Groups() {
+		if g.GetPath() != c.Config.Group {
+			hasNoGroupsBelow = false
+		}
+
+		nextHop, ok := c.Node.Toward(g.GetPath())
+		isChild := ok && nextHop.Group == g.GetPath()
+		if isChild && len(requests) < maxGroupsBelow {
+			requests = append(requests, &request{agent: c.Router.Child(nextHop.Group), relation: childGroup})
+		}
+	}
+	return requests, hasNoGroupsBelow
+}
+
+// sendAll sends the requests concurrently, and waits until all have ended.
+func sendAll(ctx context.Context, requests []*request) {
+	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
+	defer cancel()
+
+	var learned, others sync.WaitGroup
+	for _, req := range requests {
+		if req.relation == learnedParent {
+			learned.Go(func() { req.send(ctx) })
+		} else {
+			others.Go(func() { req.send(ctx) })
+		}
+	}
+	others.Wait()
+
+	// If a configured parent has answered, wait only briefly for the learned addresses.
+	isAnsweredByConfigured := func(req *request) bool { return req.relation == configuredParent && req.reading.Site != "" }
+	if slices.ContainsFunc(requests, isAnsweredByConfigured) {
+		grace := time.AfterFunc(learnedGrace, cancel)
+		defer grace.Stop()
+	}
+	learned.Wait()
+}
+
+// send asks the agent for its time, and stores the answer in r.reading.
+func (r *request) send(ctx context.Context) {
+	response, err := r.agent.Version(ctx, &adminv1.VersionRequest{})
+	if err != nil || !response.GetNow().IsValid() {
+		return
+	}
+
+	// An agent sets MachineTime only if it doubts its own clock, and has not learned the time from another agent.
+	r.reading = clock.Reading{
+		Site:    response.GetSite(),
+		Time:    cmp.Or(response.GetMachineTime(), response.GetNow()).AsTime(),
+		Doubted: response.GetMachineTime() != nil,
+		Below:   r.relation == childGroup,
+	}
 }
 
 // isEvidence reports whether a reading is evidence of the true time.
