@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -110,7 +111,7 @@ func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
 	case len(use.GetUsedBy()) != keyOrChecksumBytes:
 		// The message means that UsedBy is missing or has the wrong size.
 		return refuse(ErrInvalid, "a token is used by a key")
-	case token == nil || !token.EndsAt.AsTime().After(m.time()):
+	case token == nil || hasTokenEnded(token, m.time()):
 		return refuse(ErrToken, "this token is not valid, or has ended; make another one")
 	case token.Group != use.Group || token.Site != use.Site:
 		return refuse(ErrToken, "this token is for site %s of group %s", token.Site, token.Group)
@@ -130,9 +131,11 @@ func (m *Machine) useToken(use *catalogv1.UseToken) *Refusal {
 // dropEndedTokens drops the tokens that have ended.
 func (m *Machine) dropEndedTokens() {
 	m.tokens = slices.DeleteFunc(slices.Clone(m.tokens), func(t *catalogv1.JoinToken) bool {
-		return !t.EndsAt.AsTime().After(m.time())
+		return hasTokenEnded(t, m.time())
 	})
 }
+
+func hasTokenEnded(t *catalogv1.JoinToken, now time.Time) bool { return !t.EndsAt.AsTime().After(now) }
 
 // token returns the join token with a public key, or nil.
 func (s *state) token(key []byte) *catalogv1.JoinToken {
@@ -193,7 +196,8 @@ func (m *Machine) setRevocation(set *catalogv1.SetRevocation, actor string) *Ref
 		})
 	}
 
-	// A revocation that already has a time keeps that time and its author. changeAccess refuses a nil one.
+	// A revocation that already has a time keeps that time and its author. If the change has no revocation at
+	// all, next is nil, and the validation in changeAccess refuses it.
 	next := proto.CloneOf(requested)
 	if next != nil && next.At == nil {
 		next.At = m.now()
@@ -279,18 +283,29 @@ func validateCertificates(table *catalogv1.Access) *Refusal {
 	if table.Authority == nil {
 		return nil
 	}
-	count := len(table.Authority.Trusted)
-	isInvalidSum := func(sum []byte) bool { return len(sum) != keyOrChecksumBytes }
-	hasValidTrusted := count > 0 && count <= maxTrusted && !slices.ContainsFunc(table.Authority.Trusted, isInvalidSum)
-	if !hasValidTrusted || len(table.Authority.Key) > maxAuthorityKeyBytes {
-		return refuse(ErrInvalid, "%d authorities, or one without a checksum", count)
+	if !isWellFormedAuthority(table.Authority) {
+		return refuse(ErrInvalid, "%d authorities, or one without a checksum", len(table.Authority.Trusted))
 	}
 	return validateTime("authority", table.Authority.ChangedAt)
+}
+
+// isWellFormedAuthority checks the sizes in an authority. a.Trusted has a checksum for each certificate that
+// sites trust, and a.Key is the ID of the key that issues certificates.
+func isWellFormedAuthority(a *catalogv1.Authority) bool {
+	if len(a.Trusted) == 0 || len(a.Trusted) > maxTrusted {
+		return false
+	}
+	for _, sum := range a.Trusted {
+		if len(sum) != keyOrChecksumBytes {
+			return false
+		}
+	}
+	return len(a.Key) <= maxAuthorityKeyBytes
 }
 
 // Tokens returns the tokens that have not ended, ordered by group and site.
 func (s *Snapshot) Tokens() []*catalogv1.JoinToken {
 	return slices.DeleteFunc(slices.Clone(s.tokens), func(t *catalogv1.JoinToken) bool {
-		return !t.EndsAt.AsTime().After(s.clock)
+		return hasTokenEnded(t, s.clock)
 	})
 }

@@ -13,7 +13,15 @@ import (
 
 // The machine never reads a real clock, since all replicas must compute the same state. Each command carries
 // the time of the leader that wrote it (Machine.commandTime). The machine's clock (Machine.clock) is normally
-// the latest of these times. The constants limit how far the two may differ.
+// the latest of these times.
+//
+// A single command from a leader whose time is a day ahead would then stop the clock for a day. So if a
+// command's time is behind the clock, the result depends on the difference:
+//
+//	up to clockSlack         the command uses the clock
+//	more than clockSlack     the command uses its own time (from feature.CommandTime on)
+//	more than maxClockLead   the clock is turned back (from feature.ClockCorrection on)
+
 const (
 	// clockSlack is how much the clocks of two leaders may differ without consequences. If a command's time is
 	// behind the machine's clock by no more than that, the clock is used, so time never goes back.
@@ -22,11 +30,7 @@ const (
 	maxClockLead = 10 * time.Minute
 )
 
-// setClock advances the machine's clock to the time of a command.
-//
-// If the clock only ever advanced, a single command from a leader whose time is a day ahead would stop it for
-// a day. So from feature.CommandTime on, the command's own time is used if it is clearly behind the clock: see
-// Machine.time. From feature.ClockCorrection on, the clock itself goes back if it is far ahead.
+// setClock stores the time of a command, and moves the machine's clock accordingly.
 func (m *Machine) setClock(cmd *catalogv1.Command) {
 	m.commandTime = time.Time{}
 	m.timeDoubted = m.level >= feature.ClockCorrection && cmd.GetTimeDoubted()
@@ -48,25 +52,31 @@ func (m *Machine) setClock(cmd *catalogv1.Command) {
 	}
 }
 
-// turnClockBack moves the clock to just after now. It does the same with each time in a rollout that is after now.
-// Each second after now becomes a nanosecond: a time 60 seconds after now ends up 60 nanoseconds after now. So
-// rollouts and their steps keep their order. Records keep their times, since sites have them already.
+// turnClockBack moves the clock to just after now. It does the same with each time in a rollout that is after
+// now, in a way that keeps the order of the rollouts and their steps. Records keep their times, since sites
+// have them already.
 func (m *Machine) turnClockBack(now time.Time) {
-	// Dividing a duration by time.Second turns each of its seconds into a nanosecond.
-	squeeze := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
-	for _, r := range m.rollouts.Items() {
-		r = proto.CloneOf(r)
-		eachTime(r.ProtoReflect(), func(t *timestamppb.Timestamp) {
-			if t.AsTime().After(now) {
-				to := squeeze(t.AsTime())
-				t.Seconds = to.Unix()
-				t.Nanos = int32(to.Nanosecond()) //nolint:gosec // less than a billion
-			}
-		})
+	squeezeIfLater := func(t *timestamppb.Timestamp) {
+		if t.AsTime().After(now) {
+			to := squeezeToward(now, t.AsTime())
+			t.Seconds = to.Unix()
+			t.Nanos = int32(to.Nanosecond()) //nolint:gosec // less than a billion
+		}
+	}
+	for _, stored := range m.rollouts.Items() {
+		r := proto.CloneOf(stored)
+		eachTime(r.ProtoReflect(), squeezeIfLater)
 		m.rollouts.Set(r)
 	}
+
 	// The extra nanosecond puts the clock after all times that were moved.
-	m.clock = squeeze(m.clock).Add(1)
+	m.clock = squeezeToward(now, m.clock).Add(time.Nanosecond)
+}
+
+// squeezeToward moves a later time t close to now, by turning each second between them into a nanosecond. For
+// example, a time 60 seconds after now ends up 60 nanoseconds after now.
+func squeezeToward(now, t time.Time) time.Time {
+	return now.Add(t.Sub(now) / time.Second)
 }
 
 // eachTime calls visit for every timestamp in a message, at any depth. It skips map fields, so the message

@@ -41,7 +41,8 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 		return err
 	}
 
-	// If note.Current is set, the record that won must still be the current one.
+	// conflict.Revision is that of the record that won. If note.Current is set, that record must still be the
+	// current one.
 	ref := Ref{conflict.Repository, conflict.Tag}
 	rec, _ := m.get(ref)
 	if note.Current && rec.GetRevision() != conflict.Revision {
@@ -51,13 +52,15 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 
 	conflict = proto.CloneOf(conflict)
 	conflict.NotedAt = m.now()
-	if listed, ok := m.conflicts.Get(conflict); ok {
+	listed, isListed := m.conflicts.Get(conflict)
+	if !isListed && m.conflicts.Len() >= maxConflicts {
+		return refuse(ErrInvalid, "%d conflicts are already listed: resolve some", m.conflicts.Len())
+	}
+	if isListed {
 		conflict.NotedAt = listed.NotedAt // an update keeps the time of the first note
 		if proto.Equal(listed, conflict) {
 			return refuse(ErrUnchanged, "the conflict over %s is listed", ref)
 		}
-	} else if m.conflicts.Len() >= maxConflicts {
-		return refuse(ErrInvalid, "%d conflicts are already listed: resolve some", m.conflicts.Len())
 	}
 	m.conflicts.Set(conflict)
 	return nil

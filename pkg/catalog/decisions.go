@@ -24,6 +24,9 @@ import (
 // C has no decision, so the site moves its tag to C.
 //
 // A record also lists its "withdrawn" images, which were rolled back after the restore.
+//
+// Each restore starts a new epoch, and the epochs before it are its ancestors. An edit collects the changes of
+// records and rollouts that the machine then commits together.
 
 // recordDecision notes in the edit in which change an image of a ref was chosen. setDecisions later copies the
 // notes into the record.
@@ -46,11 +49,15 @@ func (e *edit) decideNow(ref Ref, digest string) {
 // A site may have got a newer image after the backup was made. Without a new decision, the site would keep
 // that image instead of taking the image of the rollout.
 func (e *edit) renewDecisions(r *catalogv1.Rollout) {
-	if !e.machine.mustListDecisions() || e.machine.level < feature.UndecidedTags || Ended(r) {
+	if !e.machine.mustListDecisions() || Ended(r) {
 		return
 	}
+	if e.machine.level < feature.UndecidedTags {
+		return // Older members don't renew decisions, and all members must compute the same records.
+	}
+
 	for _, it := range r.Items {
-		if !e.machine.isCovered(it) {
+		if isTakenOver := e.machine.isCovered(it); !isTakenOver {
 			e.decideNow(itemRef(it), it.Target.GetDigest())
 		}
 	}
@@ -84,14 +91,18 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 
 	withdrawn = map[Ref][]string{}
 	for id, r := range e.rollouts {
+		// r is the edit's version of the rollout, and the machine still has the stored one. A rollback sets Undone.
 		startsRollback := r.GetUndone() != nil && e.machine.rollout(id).GetUndone() == nil
 		if !startsRollback {
 			continue
 		}
 		for _, it := range r.Items {
+			if it.Shared {
+				continue // The item is not rolled back, because a later rollout needs the same image.
+			}
 			ref := itemRef(it)
-			// A shared item is not rolled back, because a later rollout needs the same image.
-			if !it.Shared && e.mutableRecord(ref) != nil {
+			// mutableRecord adds the ref's record to the edit, if there is one.
+			if e.mutableRecord(ref) != nil {
 				withdrawn[ref] = sortedOnce(append(withdrawn[ref], it.Target.GetDigest()))
 				e.touched[ref] = true
 			}
@@ -107,33 +118,44 @@ func (e *edit) setDecisions(stored, rec *catalogv1.Record, rolledBack []string) 
 		return
 	}
 
-	// An image without a decision counts as chosen in the current epoch. So collect only the decisions from
-	// earlier epochs.
+	decisions := e.decisionsFromEarlierEpochs(stored, rec)
+	if len(decisions) == 0 && rec.Lifecycle == nil {
+		return // There is nothing to list, and nothing to clear.
+	}
+
+	// Without decisions, all images were chosen since the restore. Every site then moves its tag anyway, so the
+	// list of withdrawn images is not needed.
+	var withdrawn []*catalogv1.Decision
+	if len(decisions) > 0 {
+		withdrawn = e.withdrawnImages(stored, rolledBack)
+	}
+
+	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
+	rec.Lifecycle.Decisions = decisions
+	rec.Lifecycle.Withdrawn = withdrawn
+}
+
+// decisionsFromEarlierEpochs returns the decisions that rec must list. It leaves out those of the current epoch,
+// since an image without a decision counts as chosen in that epoch.
+func (e *edit) decisionsFromEarlierEpochs(stored, rec *catalogv1.Record) (decisions []*catalogv1.Decision) {
 	history := e.machine.recoveryHistory()
-	var decisions, withdrawn []*catalogv1.Decision
 	for _, digest := range servedDigests(rec) {
 		decision := e.decisionFor(stored, rec, digest, history)
 		if decision != nil && decision.Epoch != history.Epoch {
 			decisions = append(decisions, decision)
 		}
 	}
+	return decisions
+}
 
+// withdrawnImages returns the images in rolledBack, followed by those that the stored record lists as
+// withdrawn. It returns at most maxHistory of them.
+func (e *edit) withdrawnImages(stored *catalogv1.Record, rolledBack []string) (withdrawn []*catalogv1.Decision) {
 	for _, digest := range rolledBack {
 		withdrawn = append(withdrawn, e.machine.decisionInNextChange(digest))
 	}
 	withdrawn = append(withdrawn, stored.GetLifecycle().GetWithdrawn()...)
-	if len(decisions) == 0 {
-		// All images were chosen since the restore, so every site moves its tag anyway, and the list of
-		// withdrawn images is not needed.
-		withdrawn = nil
-	}
-
-	// Create no lifecycle only for two empty lists, but do replace the lists of an existing one.
-	if len(decisions) > 0 || rec.Lifecycle != nil {
-		rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
-		rec.Lifecycle.Decisions = decisions
-		rec.Lifecycle.Withdrawn = withdrawn[:min(len(withdrawn), maxHistory)]
-	}
+	return withdrawn[:min(len(withdrawn), maxHistory)]
 }
 
 // decisionFor returns the decision that chose an image of rec, or nil if the image needs none. stored is the
