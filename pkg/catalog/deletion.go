@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"iter"
 	"time"
 
@@ -53,7 +52,7 @@ func deletionKey(ref Ref, site string) *catalogv1.Deletion {
 	return &catalogv1.Deletion{Repository: ref.Repository, Tag: ref.Tag, Site: site}
 }
 
-// allSites stands for every site in the argument of forgetDeletions.
+// allSites stands for every site in the arguments of forgetDeletions and markForRestore.
 const allSites = ""
 
 // firstDeletionKey returns the key that sorts before the deletions of a ref at all sites.
@@ -85,21 +84,34 @@ func (m *Machine) noteDeletion(note *catalogv1.NoteDeletion) *Refusal {
 		return refuse(ErrInvalid, "%d deletions are listed already: allow or restore some", m.deletions.Len())
 	}
 
-	// Refuse a repeated deletion, unless the listed one has a time in the future or another value of Expires.
-	// In those cases, the new deletion replaces it.
-	previous, listed := m.deletions.Get(deletion)
-	if listed && !m.wasNotedInFuture(previous) && previous.Expires == deletion.Expires {
+	if m.isRepeatedDeletion(deletion) {
 		return refuse(ErrUnchanged, "the deletion of %s at %s is listed", ref, note.Site)
 	}
 
-	if m.level >= feature.LiveImages && !deletion.Expires {
+	if deletion.Expires {
+		// The deletion is never propagated, so it is not held and counts against no limit.
+		m.deletions.Set(deletion)
+		return nil
+	}
+
+	if m.level >= feature.LiveImages {
 		deletion.Held = m.isInUse(rec)
 	}
 	m.deletions.Set(deletion)
-	if !deletion.Expires && m.hasTooManyDeletions(rec) {
+	if m.hasTooManyDeletions(rec) {
 		m.holdDeletions()
 	}
 	return nil
+}
+
+// isRepeatedDeletion reports whether d is listed already. It returns false if d must replace the listed
+// deletion, because that has a time in the future or another value of Expires.
+func (m *Machine) isRepeatedDeletion(d *catalogv1.Deletion) bool {
+	previous, listed := m.deletions.Get(d)
+	if !listed || m.wasNotedInFuture(previous) {
+		return false
+	}
+	return previous.Expires == d.Expires
 }
 
 // hasTooManyDeletions reports whether the listed deletions need an approval. rec is the record whose deletion has
@@ -109,26 +121,38 @@ func (m *Machine) hasTooManyDeletions(rec *catalogv1.Record) bool {
 	recent.noteDeleted(rec)
 
 	// The first limit counts the refs whose deletions are listed (vanishedRefs), or were propagated within the
-	// window. The default limit grows with the number of refs that existed before these deletions. The setting
-	// publish.deleteLimit replaces the default limit unless it is 0.
-	total := m.deletions.vanishedRefs + len(recent.propagated)
-	defaultLimit := max(minDeletionLimit, (m.records.live+len(recent.propagated))/refsPerDeletion)
-	if m.level < feature.Lifecycle {
-		return total > defaultLimit
-	}
-	if total > cmp.Or(int(m.settings.GetPublish().GetDeleteLimit()), defaultLimit) {
+	// window.
+	propagated := len(recent.propagated)
+	if m.deletions.vanishedRefs+propagated > m.deletionLimit(propagated) {
 		return true
 	}
 
-	// The second limit counts the repositories that lose their newest release.
-	anyHeld := m.deletions.countWhere((*catalogv1.Deletion).GetHeld) > 0
-	if anyHeld {
+	// The second limit counts the repositories that lose their newest release. It exists from
+	// feature.Lifecycle on.
+	if m.level < feature.Lifecycle {
+		return false
+	}
+	isHeld := func(d *catalogv1.Deletion) bool { return d.GetHeld() }
+	if m.deletions.countWhere(isHeld) > 0 {
 		return recent.manyLoseNewest(&m.state)
 	}
 
 	// Nothing is held yet, so only the deletion of a newest release can reach that limit.
 	isNewestRelease := IsRelease(rec.Tag) && recent.isNewest(&m.state, agedRelease{rec.Repository, AgeOf(rec)})
 	return isNewestRelease && recent.manyLoseNewest(&m.state)
+}
+
+// deletionLimit returns how many refs may be deleted within the window. propagated is the number of deletions
+// that were propagated within it.
+func (m *Machine) deletionLimit(propagated int) int {
+	// The setting publish.deleteLimit is 0 if it is not set.
+	configured := int(m.settings.GetPublish().GetDeleteLimit())
+	if m.level >= feature.Lifecycle && configured != 0 {
+		return configured
+	}
+
+	refsBeforeDeletions := m.records.live + propagated
+	return max(minDeletionLimit, refsBeforeDeletions/refsPerDeletion)
 }
 
 // wasNotedInFuture reports whether a deletion was listed by a leader whose clock was ahead. Such a deletion
@@ -183,10 +207,14 @@ func (m *Machine) resolveDeletion(settle *catalogv1.SettleDeletion) *Refusal {
 		}
 		return nil
 	}
+	return m.markForRestore(ref, settle.GetSite())
+}
 
+// markForRestore sets Restore in the deletion of a ref at a site, or in those at every site with allSites.
+func (m *Machine) markForRestore(ref Ref, site string) *Refusal {
 	var marked []*catalogv1.Deletion
 	for d := range m.deletionsOf(ref) {
-		isAtSite := settle.GetSite() == "" || settle.GetSite() == d.Site
+		isAtSite := site == allSites || site == d.Site
 		if isAtSite && !d.Restore {
 			d = proto.CloneOf(d)
 			d.Restore = true

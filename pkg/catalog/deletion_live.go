@@ -18,9 +18,10 @@ type releasesInUse struct {
 
 // isInUse reports whether a record is a release that is in use, or a signature of one.
 func (m *Machine) isInUse(rec *catalogv1.Record) bool {
-	signed := SignedDigest(rec.Tag)
-	mayBeInUse := signed != "" || !promotedAt(rec).IsZero()
-	if !mayBeInUse {
+	signedImage := SignedDigest(rec.Tag)
+	isSignature := signedImage != ""
+	isPromoted := !promotedAt(rec).IsZero()
+	if !isSignature && !isPromoted {
 		return false
 	}
 
@@ -33,8 +34,8 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 		cache[rec.Repository] = used
 	}
 
-	if signed != "" {
-		return used.images[shortDigest(signed)]
+	if isSignature {
+		return used.images[shortDigest(signedImage)]
 	}
 	return used.tags[rec.Tag]
 }
@@ -43,8 +44,8 @@ func (m *Machine) isInUse(rec *catalogv1.Record) bool {
 func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 	promoted := onlyPromoted(slices.Collect(s.Repository(repo)))
 
-	// Groups can have different releases in use only if a layer of a record gives them an image of their own.
-	// The empty path stands for all other groups.
+	// A group has its own releases in use only if a record gives it an image of its own, through an entry in
+	// Releases. The empty path stands for all other groups.
 	groups := map[string]bool{"": true}
 	for _, rec := range promoted {
 		for _, l := range rec.Releases {
@@ -56,7 +57,8 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 
 	used := releasesInUse{tags: map[string]bool{}, images: map[string]bool{}}
 	for group := range groups {
-		// The spared releases are the live tags, and those to which a rollback returns.
+		// Take the group's view of the promoted tags. Of these, the "spared" releases are the ones that the
+		// group runs, and those to which a rollback returns.
 		tags := s.Newest(keepAll).For(group).tagsAmong(promoted, nil /* no filter */)
 		for _, t := range tags.SparedReleases() {
 			used.tags[t.Name] = true
@@ -65,21 +67,28 @@ func (s *Snapshot) releasesInUseOf(repo string) releasesInUse {
 
 	// All images of these tags are in use, since a rollback can bring back each of them.
 	for _, rec := range promoted {
-		if !used.tags[rec.Tag] {
-			continue
-		}
-		for _, c := range Content(rec) {
-			used.images[shortDigest(c.Descriptor.GetDigest())] = true
-		}
-		for _, index := range rec.GetLifecycle().GetIndexes() {
-			if used.images[index.GetDigest()] {
-				for _, platform := range index.GetChildren() {
-					used.images[platform] = true
-				}
-			}
+		if used.tags[rec.Tag] {
+			used.addImagesOf(rec)
 		}
 	}
 	return used
+}
+
+// addImagesOf adds the images of a record, and their platforms, to u.images.
+func (u releasesInUse) addImagesOf(rec *catalogv1.Record) {
+	for _, c := range Content(rec) {
+		u.images[shortDigest(c.Descriptor.GetDigest())] = true
+	}
+
+	// An index lists the platforms of a multi-platform image. Its digests are short already.
+	for _, index := range rec.GetLifecycle().GetIndexes() {
+		if !u.images[index.GetDigest()] {
+			continue
+		}
+		for _, platform := range index.GetChildren() {
+			u.images[platform] = true
+		}
+	}
 }
 
 // isOutdatedBy reports whether a new record of the repository may change which releases are in use.

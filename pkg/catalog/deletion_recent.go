@@ -108,32 +108,48 @@ func (r *recentDeletions) mustMoveBack(since time.Time, snap *Snapshot) bool {
 	}
 	// The window also grows if the last record before it has been replaced.
 	hasRecordBefore := r.afterRevision > 0
-	return hasRecordBefore && snap.At(r.afterRevision) == nil
+	return hasRecordBefore && isReplacedRevision(snap, r.afterRevision)
 }
 
 // moveStart moves the start of the window forward to since, and drops the entries that leave the window.
 func (r *recentDeletions) moveStart(since time.Time, snap *Snapshot) {
+	r.dropRevisionsBefore(since, snap)
+	r.dropPropagatedBeforeWindow()
+	r.since = since
+}
+
+// dropRevisionsBefore removes the revisions that were published before since from byTime, and advances
+// afterRevision to the highest of them.
+func (r *recentDeletions) dropRevisionsBefore(since time.Time, snap *Snapshot) {
 	for {
 		oldest, ok := r.byTime.Min()
 		if !ok || !oldest.at.Before(since) {
-			break
+			return
 		}
 		r.byTime.Delete(oldest)
+
 		// A record that has been replaced does not count, since a new cache would not find it.
-		if oldest.revision > r.afterRevision && snap.At(oldest.revision) != nil {
+		if oldest.revision > r.afterRevision && !isReplacedRevision(snap, oldest.revision) {
 			r.afterRevision = oldest.revision
 		}
 	}
+}
 
+// dropPropagatedBeforeWindow forgets the propagated deletions whose tombstones have left the window.
+func (r *recentDeletions) dropPropagatedBeforeWindow() {
 	for len(r.propagatedInOrder) > 0 && r.propagatedInOrder[0].revision <= r.afterRevision {
 		oldest := r.propagatedInOrder[0]
+		r.propagatedInOrder = r.propagatedInOrder[1:]
+
+		// The ref may have been deleted again, and its later tombstone must stay.
 		if r.propagated[oldest.Ref] == oldest.revision {
 			delete(r.propagated, oldest.Ref)
 		}
-		r.propagatedInOrder = r.propagatedInOrder[1:]
 	}
-	r.since = since
 }
+
+// isReplacedRevision reports whether the catalog no longer has the record with a revision.
+func isReplacedRevision(snap *Snapshot, revision uint64) bool { return snap.At(revision) == nil }
 
 // newRecentDeletions returns a cache for the window that starts at since. It contains the listed deletions,
 // but the caller must still add the records in the window.
@@ -172,33 +188,45 @@ func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 // listed, and is to be propagated.
 func (r *recentDeletions) addRecord(rec *catalogv1.Record, listed bool) {
 	ref := RefOf(rec)
-	age := AgeOf(rec)
 	r.throughRevision = rec.Revision
 	r.byTime.Set(datedRevision{rec.PublishedAt.AsTime(), rec.Revision})
 
 	// The new record replaces any earlier tombstone of the ref. It counts as a propagated deletion if it is a
 	// tombstone with an origin: a tombstone has none if a person requested the deletion.
 	delete(r.propagated, ref)
-	if Tombstone(rec) && rec.Origin != "" {
+	if isFromRegistry := rec.Origin != ""; isFromRegistry && Tombstone(rec) {
 		r.propagated[ref] = rec.Revision
 		r.propagatedInOrder = append(r.propagatedInOrder, refAtRevision{ref, rec.Revision})
 	}
-	if listed || r.propagated[ref] > 0 {
+	if listed || r.wasPropagated(ref) {
 		r.noteDeleted(rec)
 	}
 
-	// Update or drop the cached facts about the repository.
 	if r.inUse[ref.Repository].isOutdatedBy(rec) {
 		delete(r.inUse, ref.Repository)
 	}
-	newest, known := r.newest[ref.Repository]
-	switch {
-	// The record of the newest release has changed, so that release must be looked up again.
-	case newest != nil && newest.Tag == ref.Tag:
-		delete(r.newest, ref.Repository)
-		r.suspects[ref.Repository] = true
-	case known && isActiveRelease(rec) && isNewer(age, newest):
-		r.newest[ref.Repository] = &age
+	r.updateNewest(rec)
+}
+
+// wasPropagated reports whether the deletion of a ref was propagated within the window.
+func (r *recentDeletions) wasPropagated(ref Ref) bool { return r.propagated[ref] > 0 }
+
+// updateNewest updates or drops the cached newest release of a repository, after it has got the record rec.
+func (r *recentDeletions) updateNewest(rec *catalogv1.Record) {
+	repo := rec.Repository
+	newest, isCached := r.newest[repo]
+	if !isCached {
+		return
+	}
+
+	if newest != nil && newest.Tag == rec.Tag {
+		// The record of the newest release itself has changed, so that release must be looked up again.
+		delete(r.newest, repo)
+		r.suspects[repo] = true
+		return
+	}
+	if age := AgeOf(rec); isActiveRelease(rec) && isNewer(age, newest) {
+		r.newest[repo] = &age
 	}
 }
 
@@ -256,23 +284,28 @@ func (r *recentDeletions) manyLoseNewest(s *state) bool {
 // within the window. It drops the entries of r.deleted that it finds out of date.
 func (r *recentDeletions) losesNewest(s *state, repo string) bool {
 	for {
-		// Find the newest of the deleted releases. If repo has none, the search ends in another repository.
-		var newestDeleted agedRelease
-		r.deleted.Ascend(agedRelease{repository: repo}, func(x agedRelease) bool {
-			newestDeleted = x
-			return false
-		})
-		if newestDeleted.repository != repo {
+		newestDeleted, found := r.newestDeletedIn(repo)
+		if !found {
 			return false
 		}
 
 		ref := Ref{repo, newestDeleted.Tag}
 		rec, _ := s.get(ref)
 		isSameRecord := rec.GetRevision() == newestDeleted.Revision
-		isStillDeleted := r.propagated[ref] > 0 || s.deletions.hasVanished(ref)
+		isStillDeleted := r.wasPropagated(ref) || s.deletions.hasVanished(ref)
 		if isSameRecord && isStillDeleted {
 			return r.isNewest(s, newestDeleted)
 		}
 		r.deleted.Delete(newestDeleted)
 	}
+}
+
+// newestDeletedIn returns the newest release of a repository in r.deleted. The entry may be out of date.
+func (r *recentDeletions) newestDeletedIn(repo string) (first agedRelease, found bool) {
+	r.deleted.Ascend(agedRelease{repository: repo}, func(x agedRelease) bool {
+		first = x
+		return false
+	})
+	// If repo has no entry, the search has ended in another repository.
+	return first, first.repository == repo
 }

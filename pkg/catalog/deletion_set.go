@@ -84,20 +84,26 @@ func (s *deletionSet) adjustCounts(d *catalogv1.Deletion, delta int) {
 	if s.countByKind[kind] == 0 {
 		delete(s.countByKind, kind)
 	}
+
+	// A ref counts only once, even if it has vanished at several sites.
 	if !d.Expires && !s.hasVanished(Ref{d.Repository, d.Tag}) {
 		s.vanishedRefs += delta
 	}
 }
 
 // hasVanished reports whether a ref has a deletion that is to be propagated.
-func (s *deletionSet) hasVanished(ref Ref) (has bool) {
-	s.Ascend(deletionKey(ref, ""), func(d *catalogv1.Deletion) bool {
-		same := d.Repository == ref.Repository && d.Tag == ref.Tag
-		has = same && !d.Expires
-		// Continue with the deletions of this ref until one is found that is to be propagated.
-		return same && !has
+func (s *deletionSet) hasVanished(ref Ref) (found bool) {
+	s.Ascend(firstDeletionKey(ref), func(d *catalogv1.Deletion) (goOn bool) {
+		if d.Repository != ref.Repository || d.Tag != ref.Tag {
+			return false // The deletions of the next ref begin here.
+		}
+		if d.Expires {
+			return true
+		}
+		found = true
+		return false
 	})
-	return has
+	return found
 }
 
 // countWhere implements Snapshot.CountDeletions.

@@ -52,8 +52,8 @@ func expireOnlyBase(stored, rec *catalogv1.Record) {
 	}
 }
 
-// reviveBase reverses expireOnlyBase in the cases that endsBaseExpiry lists. rec is the changed record, and stored is the
-// record that it replaces.
+// reviveBase reverses expireOnlyBase in the cases that endsBaseExpiry lists. rec is the changed record, and
+// stored is the record that it replaces.
 func reviveBase(stored, rec *catalogv1.Record) {
 	if hasOnlyBaseExpired(rec) && endsBaseExpiry(stored, rec) {
 		setExpiry(rec, nil) // Nil means that nothing has expired.
@@ -97,18 +97,26 @@ func (s *Snapshot) Lapsed(ref Ref, site string) bool {
 func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 	members := s.Members()
 	for _, m := range members {
-		lapsedThere := func(other *catalogv1.Member) bool {
-			sharesStorage := m.Shared != "" && other.Shared == m.Shared
-			isSameRegistry := other.Site == m.Site || sharesStorage
-			return isSameRegistry && s.Lapsed(ref, other.Site)
-		}
 		// Incarnation is the ID of the member's data directory, and the type "none" marks a witness.
 		hasRegistry := m.Incarnation != "" && m.RegistryType != "none"
-		if hasRegistry && !slices.ContainsFunc(members, lapsedThere) {
+		if hasRegistry && !s.hasLapsedInRegistryOf(ref, m, members) {
 			sites = append(sites, m.Site)
 		}
 	}
 	return sites
+}
+
+// hasLapsedInRegistryOf reports whether a tag has lapsed at the member m, or at one of members that shares its
+// storage.
+func (s *Snapshot) hasLapsedInRegistryOf(ref Ref, m *catalogv1.Member, members []*catalogv1.Member) bool {
+	for _, other := range members {
+		sharesStorage := m.Shared != "" && other.Shared == m.Shared
+		isSameRegistry := other.Site == m.Site || sharesStorage
+		if isSameRegistry && s.Lapsed(ref, other.Site) {
+			return true
+		}
+	}
+	return false
 }
 
 // Expiry decides which records of headquarters expire. It caches its results, and is not safe for concurrent use.
@@ -129,13 +137,20 @@ func (s *Snapshot) Expiry() *Expiry {
 //   - The record has the image of a live release.
 //   - The record is the signature of a pinned image or of a live release.
 func (x *Expiry) Lasts(rec *catalogv1.Record) bool {
-	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
+	if x.signsNeededImage(rec) {
 		return true
 	}
 
 	live := x.liveReleases(rec.GetRepository())
 	isLive := func(t Target) bool { return live[t.Descriptor.GetDigest()] }
-	return PinnedDigest(rec.GetTag()) != "" || x.hasUnsettledRollout(rec) || slices.ContainsFunc(Content(rec), isLive)
+	isPin := PinnedDigest(rec.GetTag()) != ""
+	return isPin || x.hasUnsettledRollout(rec) || slices.ContainsFunc(Content(rec), isLive)
+}
+
+// signsNeededImage reports whether a record is the signature of a pinned image or of a live release.
+func (x *Expiry) signsNeededImage(rec *catalogv1.Record) bool {
+	signed := SignedDigest(rec.GetTag())
+	return signed != "" && x.needsImage(rec.Repository, signed)
 }
 
 // needsImage reports whether an image is pinned, or is a live release.
@@ -154,31 +169,19 @@ func (x *Expiry) hasUnsettledRollout(rec *catalogv1.Record) bool {
 }
 
 // liveReleases returns the digests of the images in a repository that must not expire because a group runs
-// them, or may return to them.
+// them, or may return to them. The result is cached.
 func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if live, ok := x.liveByRepository[repo]; ok {
 		return live
 	}
 
-	// All images of a record are live while a rollout can still change it. The loop also fills two collections:
-	//   - settled has the active releases that no rollout can change.
-	//   - groups has the groups that a layer names. The empty path stands for all other groups, which serve the
-	//     base.
 	live := map[string]bool{}
-	groups := map[string]bool{"": true}
-	var settled []*catalogv1.Record
-	for rec := range x.snap.Repository(repo) {
-		for _, l := range rec.Releases {
-			for _, g := range l.Groups {
-				groups[g] = true
-			}
-		}
-		if x.hasUnsettledRollout(rec) {
-			for _, t := range Content(rec) {
-				live[t.Descriptor.GetDigest()] = true
-			}
-		} else if isActiveRelease(rec) {
-			settled = append(settled, rec)
+	unsettled, settled, groups := x.classifyRecords(repo)
+
+	// All images of a record are live while a rollout can still change it.
+	for _, rec := range unsettled {
+		for _, t := range Content(rec) {
+			live[t.Descriptor.GetDigest()] = true
 		}
 	}
 
@@ -186,19 +189,18 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 	// were rolled back. That is the image of the newest settled record that the group serves.
 	if x.snap.isStaged(repo) {
 		slices.SortFunc(settled, CompareAge)
-		for g := range groups {
-			isServed := func(rec *catalogv1.Record) bool { return servedDigest(rec, g) != "" }
-			if i := slices.IndexFunc(settled, isServed); i >= 0 {
-				live[servedDigest(settled[i], g)] = true
+		for group := range groups {
+			if digest := firstServedDigest(settled, group); digest != "" {
+				live[digest] = true
 			}
 		}
 	}
 
-	// Add the images of the channels, such as the tag "live", and of the last promoted version.
+	// Each group needs the images of its channels, such as the tag "live", and of its last promoted version.
 	if x.snap.groupLevel >= feature.LiveImages {
 		promoted := onlyPromoted(settled)
-		for g := range groups {
-			tags := x.snap.Newest(keepAll).For(g).tagsAmong(promoted, nil /* no filter */)
+		for group := range groups {
+			tags := x.snap.Newest(keepAll).For(group).tagsAmong(promoted, nil /* no filter */)
 			for _, t := range tags.Live() {
 				live[t.Image] = true
 			}
@@ -207,6 +209,39 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 
 	x.liveByRepository[repo] = live
 	return live
+}
+
+// classifyRecords reads the records of a repository, and returns:
+//   - unsettled: the records that a rollout can still change;
+//   - settled: the other records, if they are releases that are neither deleted nor expired;
+//   - groups: the groups that a layer names, and the empty path, which stands for all groups that serve the base.
+func (x *Expiry) classifyRecords(repo string) (unsettled, settled []*catalogv1.Record, groups map[string]bool) {
+	groups = map[string]bool{"": true}
+	for rec := range x.snap.Repository(repo) {
+		for _, l := range rec.Releases {
+			for _, group := range l.Groups {
+				groups[group] = true
+			}
+		}
+
+		switch {
+		case x.hasUnsettledRollout(rec):
+			unsettled = append(unsettled, rec)
+		case isActiveRelease(rec):
+			settled = append(settled, rec)
+		}
+	}
+	return unsettled, settled, groups
+}
+
+// firstServedDigest returns the image of the first record that gives a group one, or "" if no record does.
+func firstServedDigest(records []*catalogv1.Record, group string) string {
+	for _, rec := range records {
+		if digest := servedDigest(rec, group); digest != "" {
+			return digest
+		}
+	}
+	return ""
 }
 
 // Due reports whether a record should expire now: its tag has lapsed in all registries of headquarters, and
@@ -223,7 +258,7 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 // MayLeave reports whether a record may become a tombstone: it has expired, and it neither has nor signs an
 // image that is pinned or a live release.
 func (x *Expiry) MayLeave(rec *catalogv1.Record) bool {
-	if signed := SignedDigest(rec.GetTag()); signed != "" && x.needsImage(rec.Repository, signed) {
+	if x.signsNeededImage(rec) {
 		return false
 	}
 	isNeeded := func(t Target) bool { return x.needsImage(rec.Repository, t.Descriptor.GetDigest()) }

@@ -9,6 +9,9 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     Call Changes, send the records, and call Sent.
 //   - Otherwise it needs a resync, which sends all records that it lacks in several parts. Call Resume, and Begin
 //     if that returns false. Then call Next for each part, until a part has End set.
+//
+// A child may have a "partial catalog", which stores only the records that decide which tags it keeps. Its
+// view then has the field partial, and its changes are computed from the last view that it has received.
 type Feed struct {
 	// At is the position that the child has once it has received everything that was sent.
 	At *catalogv1.Position
@@ -20,9 +23,8 @@ type Feed struct {
 
 	// resync is the resync that is being sent, or nil.
 	resync *Resync
-	// lastView is the last view that the child has received completely. It is set only for a child with a
-	// partial catalog, which stores only the records that decide its kept tags. It shows which older records
-	// that child has.
+	// lastView is the last view that the child has received completely. It shows which older records the child
+	// has, and is set only for a child with a partial catalog.
 	lastView View
 }
 
@@ -32,7 +34,7 @@ type Feed struct {
 func (f *Feed) Changes(v View, fits func(*catalogv1.Record) bool) (
 	records []*catalogv1.Record, reached *catalogv1.Position, ok bool,
 ) {
-	if v.partial == nil {
+	if hasFullCatalog := v.partial == nil; hasFullCatalog {
 		records, reached = v.batchThatFits(f.At.GetRevision(), fits)
 		return records, reached, true
 	}
@@ -50,7 +52,8 @@ func (f *Feed) Sent(v View, at *catalogv1.Position) {
 	f.At = at
 	f.Progress = nil
 	f.resync = nil
-	f.Child.Refs = nil
+	f.Child.Refs = nil // This list of the refs that the child has is out of date now.
+
 	// Holding describes the records that the child has completely, which can shorten a later resync. It is nil
 	// for a child that can't use it, so update it only if it is set.
 	if f.Child.Holding != nil {
@@ -89,8 +92,10 @@ func (f *Feed) Next(v View, fits func(*catalogv1.Record) bool) (string, ResyncPa
 	p := part.Position
 	if part.End {
 		f.Sent(v, p)
-	} else {
-		f.At = &catalogv1.Position{Epoch: p.Epoch, Revision: p.Revision, Sum: p.Sum, Scope: ResyncScope(id)}
+		return id, part
 	}
+
+	// Until the resync ends, the scope in the child's position names the resync.
+	f.At = &catalogv1.Position{Epoch: p.Epoch, Revision: p.Revision, Sum: p.Sum, Scope: ResyncScope(id)}
 	return id, part
 }
