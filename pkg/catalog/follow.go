@@ -34,7 +34,7 @@ func ResyncScope(id string) string { return resyncScopePrefix + id }
 // applyImport applies the records that a parent sent, and returns the refs that changed. It checks everything
 // before it changes anything.
 func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
-	if m.isHeadquarters || m.restoreID != "" {
+	if m.isOrBecomesHeadquarters() {
 		return nil, refuse(ErrFounded, "headquarters imports nothing")
 	}
 	if err := validateImport(im); err != nil {
@@ -61,7 +61,15 @@ func (m *Machine) applyImport(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if im.Resync != "" {
 		return m.importResync(im), nil
 	}
+	return m.importOrdinary(im)
+}
 
+// isOrBecomesHeadquarters reports whether this group is headquarters, or is restoring a saved catalog, which
+// makes it headquarters.
+func (m *Machine) isOrBecomesHeadquarters() bool { return m.isHeadquarters || m.restoreID != "" }
+
+// importOrdinary applies an import that is not part of a resync, and returns the refs that changed.
+func (m *Machine) importOrdinary(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateOrdinary(im); err != nil {
 		return nil, err
 	}
@@ -94,7 +102,7 @@ func demandOf(im *catalogv1.Import) *catalogv1.Scope {
 // acceptEpoch allows the next resync to bring an epoch that does not continue the current one. Accepting the
 // current epoch cancels an earlier call, unless a resync is already replacing the epoch.
 func (m *Machine) acceptEpoch(epoch string) *Refusal {
-	if m.isHeadquarters || m.restoreID != "" {
+	if m.isOrBecomesHeadquarters() {
 		return refuse(ErrFounded, "headquarters follows no epoch but its own")
 	}
 	if err := validateEpoch(epoch); err != nil {
@@ -113,18 +121,19 @@ func (m *Machine) acceptEpoch(epoch string) *Refusal {
 func (m *Machine) validateOrdinary(im *catalogv1.Import) *Refusal {
 	current := m.position
 	offered := im.Position
+	isSameEpoch := current.Epoch == offered.Epoch
 	switch {
 	case m.resyncID != "":
 		return refuse(ErrResync, "resync %s is unfinished: attach again with the current position", m.resyncID)
 	case current.Epoch == "":
 		// The group has imported nothing yet.
 		return nil
-	case current.Epoch != offered.Epoch && offered.Revision < current.Revision:
+	case !isSameEpoch && offered.Revision < current.Revision:
 		return refuse(ErrStale, "the parent is at revision %[2]d of epoch %[1]s, and this group at %[3]d: it "+
 			"must catch up first", offered.Epoch, offered.Revision, current.Revision)
 	case current.Scope != offered.Scope:
 		return refuse(ErrResync, "the scope changed: attach again with the current position")
-	case current.Epoch == offered.Epoch && current.Revision == offered.Revision && !bytes.Equal(current.Sum, offered.Sum):
+	case isSameEpoch && current.Revision == offered.Revision && !bytes.Equal(current.Sum, offered.Sum):
 		return refuse(ErrForeign, "epoch %s has two histories up to revision %d", offered.Epoch, offered.Revision)
 	}
 	return nil
@@ -136,57 +145,70 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.beginResync(im)
 	}
 	if m.bringsAcceptedEpoch(im) && im.Position.Epoch != m.position.Epoch {
-		// From now on, the records of the old epoch are only served until they are replaced.
-		m.replacingEpoch = true
-		m.position = &catalogv1.Position{}
-		m.sums.Clear()
-		m.frozenTags.Clear()
-		m.served = nil
-		m.wasComplete = false
+		m.beginReplacingEpoch()
 	}
 
 	m.adoptAncestors(im)
-	refs := m.applyRecords(im, func(ref Ref) { m.resyncSeen.Set(ref) })
-	if !im.End {
-		// The epoch changes immediately, since the new records belong to it. The revision stays until the end
-		// of the resync, since the group has received everything only up to there.
-		m.position = &catalogv1.Position{
-			Epoch:    im.Position.Epoch,
-			Revision: m.position.Revision,
-			Sum:      m.position.Sum,
-			Scope:    ResyncScope(im.Resync),
-		}
-		m.noteProgress(im)
-		return refs
+	changed := m.applyRecords(im, func(ref Ref) { m.resyncSeen.Set(ref) })
+	if im.End {
+		dropped := m.endResync(im)
+		return append(changed, dropped...)
 	}
 
-	// This part ends the resync.
-	gone := m.refsDroppedByResync(im)
-	for _, ref := range gone {
+	// The epoch changes immediately, since the new records belong to it. The revision stays until the end of the
+	// resync, since the group has received everything only up to there.
+	m.position = &catalogv1.Position{
+		Epoch:    im.Position.Epoch,
+		Revision: m.position.Revision,
+		Sum:      m.position.Sum,
+		Scope:    ResyncScope(im.Resync),
+	}
+	m.noteProgress(im)
+	return changed
+}
+
+// beginReplacingEpoch forgets the history of the current epoch, in favor of the accepted one. The old records
+// stay, and are served until they are replaced.
+func (m *Machine) beginReplacingEpoch() {
+	m.replacingEpoch = true
+	m.position = &catalogv1.Position{}
+	m.sums.Clear()
+	m.frozenTags.Clear()
+	m.served = nil
+	m.wasComplete = false
+}
+
+// endResync finishes the current resync, whose last import is end. It removes the records that no longer belong
+// to the catalog, and returns their refs.
+func (m *Machine) endResync(end *catalogv1.Import) (dropped []Ref) {
+	dropped = m.refsDroppedByResync(end)
+	for _, ref := range dropped {
 		m.records.drop(ref)
 	}
-	refs = append(refs, gone...)
 
+	// Clear the state that exists only during a resync.
 	m.resyncID = ""
 	m.resyncSeen = newRefSet()
 	m.progress = nil
 	m.served = nil
-	m.partial = proto.CloneOf(im.Partial)
 	m.wasComplete = false
 	m.resyncIsDifference = false
-	m.resyncedAt = im.Position.Revision
-
 	if m.replacingEpoch {
 		m.acceptedEpoch = ""
 		m.replacingEpoch = false
+		// These revisions belong to the old epoch.
 		m.prunedThrough = 0
 		m.prunedEarly = 0
 	}
 
-	m.prunedThrough = max(m.prunedThrough, min(im.Pruned, im.Position.Revision))
-	m.setPosition(proto.CloneOf(im.Position))
-	m.demand = demandOf(im)
-	return refs
+	// Adopt the state that the parent has sent. The group lacks the tombstones that the parent has pruned.
+	m.partial = proto.CloneOf(end.Partial)
+	m.resyncedAt = end.Position.Revision
+	prunedAtParent := min(end.Pruned, end.Position.Revision)
+	m.prunedThrough = max(m.prunedThrough, prunedAtParent)
+	m.setPosition(proto.CloneOf(end.Position))
+	m.demand = demandOf(end)
+	return dropped
 }
 
 // refsDroppedByResync returns the refs whose records the end of a resync removes: those that the resync has
@@ -243,7 +265,7 @@ func (m *Machine) applyRecords(im *catalogv1.Import, visit func(Ref)) []Ref {
 		ref := RefOf(rec)
 		stored, ok := m.get(ref)
 		if !ok || stored.Revision < rec.Revision || m.isOfReplacedEpoch(ref) {
-			m.saveFormerRecord(rec)
+			m.saveFormerRecord(rec) // A frozen group may still need the record that rec replaces.
 			m.put(proto.CloneOf(rec))
 			refs = append(refs, ref)
 		}
@@ -327,26 +349,40 @@ func (s *state) isOfReplacedEpoch(ref Ref) bool {
 // newer than the group's position or than end.Position, since such a tombstone may not be valid any more.
 func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
-		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
-		bringsAcceptedEpoch := s.acceptedEpoch != "" && s.acceptedEpoch == end.GetPosition().GetEpoch()
-		if s.replacingEpoch || bringsAcceptedEpoch {
+		if s.resyncReplacesEpoch(end) || s.isPartOfDifference(end) {
 			return
-		}
-		endsCurrentDifference := s.resyncIsDifference && s.resyncID == end.GetResync()
-		if end.GetDifference() || endsCurrentDifference {
-			return // A difference removes none of these tombstones.
 		}
 
 		// The marked records include all tombstones.
+		through := min(s.Reached().Revision, end.GetPosition().GetRevision())
 		for rec := range s.Marked() {
 			if rec.Revision > through {
 				return
 			}
-			if Tombstone(rec) && !s.wasSentByResync(end.GetResync(), RefOf(rec)) && !yield(rec) {
+			if !Tombstone(rec) || s.wasSentByResync(end.GetResync(), RefOf(rec)) {
+				continue
+			}
+			if !yield(rec) {
 				return
 			}
 		}
 	}
+}
+
+// resyncReplacesEpoch reports whether the epoch is being replaced already, or im brings the accepted epoch.
+func (s *state) resyncReplacesEpoch(im *catalogv1.Import) bool {
+	if s.replacingEpoch {
+		return true
+	}
+	return s.acceptedEpoch != "" && s.acceptedEpoch == im.GetPosition().GetEpoch()
+}
+
+// isPartOfDifference reports whether im is marked as a difference, or continues a resync that began as one.
+func (s *state) isPartOfDifference(im *catalogv1.Import) bool {
+	if im.GetDifference() {
+		return true
+	}
+	return s.resyncIsDifference && s.resyncID == im.GetResync()
 }
 
 // wasSentByResync reports whether the resync with an ID is the current one, and has sent the record of a ref.
@@ -372,6 +408,7 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 		return nil, refuse(ErrUnchanged, "pruned through revision %d already", m.prunedThrough)
 	}
 
+	// The marked records include all tombstones, in the order of their revisions.
 	refs := []Ref{}
 	for rec := range m.records.decodeAll(m.records.marked.Scan) {
 		if rec.Revision > through {

@@ -11,17 +11,22 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
+// A freeze keeps the tags of a group, and of the groups below it, as they are until it ends.
+//
+// An exception lets the rollback of one rollout move tags in spite of a freeze. It lists a "return"
+// (catalogv1.FrozenReturn) for each tag: the image that was rolled back, and the image to which the tag returns.
+//
+// Several steps depend on m.level, the feature level that all members of the group support. Below the level of
+// a feature its fields are left alone, since all members must compute the same state.
+
 const (
 	// MaxFreeze is the maximum duration of a freeze, unless a policy sets a lower limit.
 	MaxFreeze = 90 * 24 * time.Hour
 	// maxFreezes is the maximum number of freezes above a group. Each group above can have one.
 	maxFreezes = 64
 
-	// An exception lets the rollback of one rollout move tags in spite of a freeze. It lists a "return"
-	// (catalogv1.FrozenReturn) for each tag: the image that was rolled back, and the image to which the tag
-	// returns. Exceptions are limited, because heartbeats carry them.
-
-	// maxExceptions is the maximum number of exceptions of a freeze.
+	// maxExceptions is the maximum number of exceptions of a freeze. Exceptions are limited, because heartbeats
+	// carry them.
 	maxExceptions = 32
 	// maxReturns is the maximum number of returns in all exceptions of a freeze.
 	maxReturns = 2 * maxItems
@@ -59,14 +64,19 @@ func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
 	}
 
 	freeze = proto.CloneOf(freeze)
-	isFrozen := m.freeze != nil && m.freeze.Group == freeze.Group && m.freeze.Until.AsTime().After(now)
-	if isFrozen {
+	isExtension := isFreezeActive(m.freeze, now) && m.freeze.Group == freeze.Group
+	if isExtension {
 		m.inheritFreezeStart(freeze)
 	} else {
 		m.setFreezeStart(freeze)
 	}
 	m.freeze = freeze
 	return nil
+}
+
+// isFreezeActive reports whether a freeze has not ended at a time. It returns false for nil.
+func isFreezeActive(f *catalogv1.Freeze, now time.Time) bool {
+	return f != nil && f.Until.AsTime().After(now)
 }
 
 // setFreezeStart makes a freeze start now, without exceptions. Its revision marks the last change from before
@@ -99,7 +109,7 @@ func (m *Machine) addFreezeException(exception *catalogv1.FreezeException, actor
 	switch {
 	case m.level < feature.FreezeExceptions:
 		return refuse(ErrUnknown, "a member of this group is too old for exceptions from a freeze: upgrade its agent")
-	case m.freeze == nil || !m.freeze.Until.AsTime().After(m.time()):
+	case !isFreezeActive(m.freeze, m.time()):
 		return refuse(ErrUnchanged, "nothing is frozen here")
 	case Excepts(m.freeze, exception.GetRollout()):
 		return refuse(ErrUnchanged, "the freeze has an exception for rollout %s", exception.GetRollout())
@@ -149,8 +159,8 @@ func findReturn(x *catalogv1.FreezeException, ref Ref, group, digest string) (fo
 			continue
 		}
 		namesGroup := slices.Contains(r.GetGroups(), group)
-		isDefault := len(r.GetGroups()) == 0 && found == nil
-		if namesGroup || isDefault {
+		isDefault := len(r.GetGroups()) == 0
+		if namesGroup || (isDefault && found == nil) {
 			found = r
 		}
 	}
@@ -283,7 +293,7 @@ func validateFreeze(f *catalogv1.Freeze) *Refusal {
 func (s *Snapshot) Freezes(now time.Time) []*catalogv1.Freeze {
 	var out []*catalogv1.Freeze
 	for _, f := range append(slices.Clone(s.freezesAbove), s.freeze) {
-		if f != nil && f.Until.AsTime().After(now) {
+		if isFreezeActive(f, now) {
 			out = append(out, f)
 		}
 	}
@@ -300,16 +310,25 @@ func (s *Snapshot) Freeze() *catalogv1.Freeze { return s.freeze }
 // of freezes (MaxFreeze). For this tag, a freeze then ends that long after its start at the latest.
 func FrozenBy(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (by *catalogv1.Freeze, until time.Time) {
 	for _, f := range freezes {
-		end := f.GetUntil().AsTime()
-		if maxFreeze := rec.GetMaxFreeze().AsDuration(); maxFreeze > 0 {
-			if bound := f.GetSince().AsTime().Add(maxFreeze); bound.Before(end) {
-				end = bound
-			}
-		}
+		end := freezeEndFor(f, rec)
 		if end.After(now) && end.After(until) {
 			by = f
 			until = end
 		}
 	}
 	return by, until
+}
+
+// freezeEndFor returns when a freeze ends for the tag of a record, whose policy may limit its duration.
+func freezeEndFor(f *catalogv1.Freeze, rec *catalogv1.Record) time.Time {
+	end := f.GetUntil().AsTime()
+	limit := rec.GetMaxFreeze().AsDuration()
+	if limit <= 0 {
+		return end // The policy sets no limit.
+	}
+
+	if latest := f.GetSince().AsTime().Add(limit); latest.Before(end) {
+		return latest
+	}
+	return end
 }

@@ -40,6 +40,8 @@ func emptyFrozenTag(ref Ref) *catalogv1.FrozenTag {
 	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag}
 }
 
+func isFrozenTagEmpty(t *catalogv1.FrozenTag) bool { return len(t.Former) == 0 && len(t.Reports) == 0 }
+
 // frozenTag returns the FrozenTag of a ref, or nil if there is none.
 func (s *state) frozenTag(ref Ref) *catalogv1.FrozenTag {
 	if s.frozenTags.Len() == 0 {
@@ -63,7 +65,7 @@ func (s *Snapshot) AllFreezes(now time.Time) []*catalogv1.Freeze { return s.allF
 func (s *state) allFreezes(now time.Time) (active []*catalogv1.Freeze) {
 	for _, list := range [][]*catalogv1.Freeze{s.freezesAbove, {s.freeze}, s.freezesBelow} {
 		for _, f := range list {
-			if f != nil && f.Until.AsTime().After(now) {
+			if isFreezeActive(f, now) {
 				active = append(active, f)
 			}
 		}
@@ -88,8 +90,8 @@ func (m *Machine) unexpiredFreezes() []*catalogv1.Freeze {
 
 // FirstFreeze returns the oldest of the freezes that keep a record's tag unchanged, or nil.
 func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (first *catalogv1.Freeze) {
-	for i, f := range freezes {
-		by, _ := FrozenBy(freezes[i:i+1], rec, now) // Check f alone.
+	for _, f := range freezes {
+		by, _ := FrozenBy([]*catalogv1.Freeze{f}, rec, now)
 		if by == nil {
 			continue
 		}
@@ -210,15 +212,16 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *ca
 
 	out := emptyFrozenTag(ref)
 	for _, former := range needed.Former {
-		// Send only what the child has not stored itself. A former record for a tag that did not exist has no
-		// revision, so ReplacedBy is compared instead.
-		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > childRevision {
-			out.Former = append(out.Former, &catalogv1.FormerRecord{
-				Record:     Within(former.Record, child),
-				ReplacedBy: former.ReplacedBy,
-				ReplacedAt: former.ReplacedAt,
-			})
+		// A former record for a tag that did not exist has no revision, so ReplacedBy is used instead.
+		revision := cmp.Or(former.Record.GetRevision(), former.ReplacedBy)
+		if revision <= childRevision {
+			continue // The child has saved it itself.
 		}
+		out.Former = append(out.Former, &catalogv1.FormerRecord{
+			Record:     Within(former.Record, child), // only the parts that concern the child and its groups
+			ReplacedBy: former.ReplacedBy,
+			ReplacedAt: former.ReplacedAt,
+		})
 	}
 
 	// Reports come from the child's own subtree, so it needs them only if it has no records.
@@ -228,7 +231,7 @@ func (s *Snapshot) FrozenTagFor(ref Ref, child string, childRevision uint64) *ca
 		}
 	}
 
-	if len(out.Former)+len(out.Reports) == 0 {
+	if isFrozenTagEmpty(out) {
 		return nil
 	}
 	return out
@@ -277,6 +280,7 @@ func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 		addition := emptyFrozenTag(ref)
 		switch {
 		case isRecordBeforeFreeze(stored, f):
+			// The stored record was current when the freeze started.
 			addition.Former = []*catalogv1.FormerRecord{{
 				Record:     m.withoutTraces(stored),
 				ReplacedBy: next.Revision,
@@ -294,35 +298,40 @@ func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 // would become too large.
 func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {
 	for _, addition := range tags {
-		updated := emptyFrozenTag(frozenRef(addition))
-		stored := m.frozenTag(frozenRef(addition))
-		updated.Former = slices.Clone(stored.GetFormer())
-		updated.Reports = slices.Clone(stored.GetReports())
-
-		for _, former := range addition.Former {
-			same := func(o *catalogv1.FormerRecord) bool {
-				return o.Record.GetRevision() == former.Record.GetRevision() && o.ReplacedBy == former.ReplacedBy
-			}
-			if !slices.ContainsFunc(updated.Former, same) {
-				updated.Former = append(updated.Former, proto.CloneOf(former))
-			}
-		}
-		for _, r := range addition.Reports {
-			same := func(o *catalogv1.FrozenReport) bool { return o.Group == r.Group && proto.Equal(o.Since, r.Since) }
-			if !slices.ContainsFunc(updated.Reports, same) {
-				updated.Reports = append(updated.Reports, proto.CloneOf(r))
-			}
-		}
-
-		if proto.Size(updated) <= maxFrozenTagBytes {
-			m.setFrozenTag(updated)
+		merged := mergeFrozenTag(m.frozenTag(frozenRef(addition)), addition)
+		if proto.Size(merged) <= maxFrozenTagBytes {
+			m.setFrozenTag(merged)
 		}
 	}
 }
 
+// mergeFrozenTag returns a new FrozenTag with the parts of stored, and those parts of addition that stored does
+// not have. stored may be nil.
+func mergeFrozenTag(stored, addition *catalogv1.FrozenTag) *catalogv1.FrozenTag {
+	merged := emptyFrozenTag(frozenRef(addition))
+	merged.Former = slices.Clone(stored.GetFormer())
+	merged.Reports = slices.Clone(stored.GetReports())
+
+	for _, former := range addition.Former {
+		same := func(o *catalogv1.FormerRecord) bool {
+			return o.Record.GetRevision() == former.Record.GetRevision() && o.ReplacedBy == former.ReplacedBy
+		}
+		if !slices.ContainsFunc(merged.Former, same) {
+			merged.Former = append(merged.Former, proto.CloneOf(former))
+		}
+	}
+	for _, r := range addition.Reports {
+		same := func(o *catalogv1.FrozenReport) bool { return o.Group == r.Group && proto.Equal(o.Since, r.Since) }
+		if !slices.ContainsFunc(merged.Reports, same) {
+			merged.Reports = append(merged.Reports, proto.CloneOf(r))
+		}
+	}
+	return merged
+}
+
 // setFrozenTag stores a FrozenTag, or removes it if it is empty.
 func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
-	if len(t.Former)+len(t.Reports) == 0 {
+	if isFrozenTagEmpty(t) {
 		m.frozenTags.Delete(t)
 	} else {
 		m.frozenTags.Set(t)
@@ -351,7 +360,12 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 		m.setFreezeBelow(proto.CloneOf(f))
 	}
 	m.addFrozenTags(note.GetTags()...)
+	m.dropUnneededFrozenParts()
+	return nil
+}
 
+// dropUnneededFrozenParts drops the former records and the reports that no active freeze needs.
+func (m *Machine) dropUnneededFrozenParts() {
 	freezes := m.unexpiredFreezes()
 	for _, t := range m.frozenTags.Items() {
 		needed := partsNeededBy(t, freezes)
@@ -359,7 +373,6 @@ func (m *Machine) noteFreezes(note *catalogv1.NoteFreezes) *Refusal {
 			m.setFrozenTag(needed)
 		}
 	}
-	return nil
 }
 
 // setFreezeBelow adds or replaces the freeze of a group below. It modifies m.freezesBelow in place, so the
@@ -401,6 +414,18 @@ func validateWholeFreeze(f *catalogv1.Freeze) *Refusal {
 	return validateExceptions(f)
 }
 
+func validateFormerRecord(ref Ref, former *catalogv1.FormerRecord) *Refusal {
+	rec := former.GetRecord()
+	isOfOtherRef := rec != nil && RefOf(rec) != ref
+	if former.GetReplacedBy() <= rec.GetRevision() || isOfOtherRef {
+		return refuse(ErrInvalid, "%s: a former record does not belong before revision %d", ref, former.GetReplacedBy())
+	}
+	if rec == nil {
+		return nil // The tag did not exist.
+	}
+	return validateRecord(rec)
+}
+
 func validateFrozenTags(tags ...*catalogv1.FrozenTag) *Refusal {
 	for _, t := range tags {
 		ref := frozenRef(t)
@@ -409,15 +434,7 @@ func validateFrozenTags(tags ...*catalogv1.FrozenTag) *Refusal {
 		}
 
 		for _, former := range t.Former {
-			rec := former.GetRecord()
-			isOfOtherRef := rec != nil && RefOf(rec) != ref
-			if former.GetReplacedBy() <= rec.GetRevision() || isOfOtherRef {
-				return refuse(ErrInvalid, "%s: a former record does not belong before revision %d", ref, former.GetReplacedBy())
-			}
-			if rec == nil {
-				continue
-			}
-			if err := validateRecord(rec); err != nil {
+			if err := validateFormerRecord(ref, former); err != nil {
 				return err
 			}
 		}
