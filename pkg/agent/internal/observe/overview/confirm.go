@@ -75,8 +75,7 @@ func (o *Overview) askSites(
 
 	var questions []question
 	for _, h := range view.Sites {
-		hasRegistry := h.GetRegistryType() != "none"
-		if hasRegistry && !IsSilent(h) && isAsked(h.GetGroup()) {
+		if !isWitness(h) && !IsSilent(h) && isAsked(h.GetGroup()) {
 			questions = append(questions, o.questionsFor(view, h, records)...)
 		}
 	}

@@ -86,9 +86,12 @@ func (o *Overview) keepReplaced(before, after *catalog.Snapshot) {
 // dropOne removes one record from kept: the oldest record that no site's last report refers to, or the oldest
 // record of all if each of them is in use.
 func dropOne(kept []formerRecord, sites []*treev1.SiteHealth) []formerRecord {
-	unused := func(f formerRecord) bool { return !slices.ContainsFunc(sites, f.wasCurrentAt) }
-	i := max(0, slices.IndexFunc(kept, unused))
-	return slices.Delete(kept, i, i+1)
+	for i, f := range kept {
+		if isInUse := slices.ContainsFunc(sites, f.wasCurrentAt); !isInUse {
+			return slices.Delete(kept, i, i+1)
+		}
+	}
+	return slices.Delete(kept, 0, 1)
 }
 
 // recordAt returns the replaced record of a ref that was current at a site's last report. It returns nil if no
@@ -118,6 +121,7 @@ func (o *Overview) addLastSeen(
 	verdict := o.Fabric(view).TagAt(report, ref, recordAtReport)
 	switch {
 	case verdict.Pending != nil:
+		// The site was still working on the ref, and its report says which image it had meanwhile.
 		siteRef.LastDigest = verdict.Digest
 		siteRef.LastUnknown = verdict.Pending.GetDigestUnknown()
 	case verdict.State.HasContent():
@@ -125,10 +129,18 @@ func (o *Overview) addLastSeen(
 	default:
 		// The report reveals no image. The site certainly had none if the tag is new and its record never
 		// reached the site. In all other cases, mark the site's last image as unknown.
-		changedBefore := len(kept)+len(rec.GetHistory())+len(rec.GetReleases())+len(rec.GetReferrers()) > 0
-		isNewTag := !changedBefore && !rec.GetDeleted()
 		neverReceived := verdict.Cause == status.Silent && !verdict.Received
-		certainlyHadNone := isNewTag && neverReceived
+		certainlyHadNone := neverReceived && isFirstRecord(rec, kept)
 		siteRef.LastUnknown = !certainlyHadNone
 	}
+}
+
+// isFirstRecord reports whether nothing suggests that a tag had another record before rec. replaced has the tag's
+// replaced records that are still kept.
+func isFirstRecord(rec *catalogv1.Record, replaced []formerRecord) bool {
+	if len(replaced) > 0 || rec.GetDeleted() || len(rec.GetHistory()) > 0 {
+		return false
+	}
+	// A staged image or a signature may have been added to an earlier record.
+	return len(rec.GetReleases()) == 0 && len(rec.GetReferrers()) == 0
 }

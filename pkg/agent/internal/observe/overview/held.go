@@ -49,32 +49,39 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		if len(raw.GetReleases()) == 0 {
 			return trouble
 		}
+		// Only headquarters has the rollouts, and so knows whether the held image was rolled back.
 		if x.overview.Config.Headquarters() {
 			trouble = causes.HeldFor(trouble, catalog.RefOf(raw), rolledBack())
 		}
 		if causes.Exact(trouble) != cause.HeldForPromotion {
 			return trouble
 		}
-
-		ref := catalog.RefOf(raw)
-		fix := causes.Fix(trouble)
-		atHeadquarters := x.overview.Config.Headquarters()
-
-		// If the image was promoted under another tag, say so. describeOtherTag also loads the cache, which
-		// sets the field lastPromotion that is used below.
-		if why := x.describeOtherTag(ref, newestReleaseDigest(raw)); why != nil {
-			if atHeadquarters {
-				fix = asPublisher(fix)
-			}
-			fix = sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix)
-			return causes.New(cause.HeldForPromotion, why, fix)
-		}
-
-		if !atHeadquarters {
-			return trouble
-		}
-		return causes.New(cause.HeldForPromotion, causes.Summary(trouble), asPublisher(promoteLike(x.lastPromotion, ref)))
+		return x.explainAwaitedPromotion(trouble, catalog.RefOf(raw), newestReleaseDigest(raw))
 	}
+}
+
+// explainAwaitedPromotion improves the explanation that a ref waits for the promotion of the image with the given
+// digest.
+func (x *HeldTags) explainAwaitedPromotion(trouble *treev1.Trouble, ref catalog.Ref, digest string) *treev1.Trouble {
+	if x.repository != ref.Repository {
+		x.loadRepository(ref.Repository)
+	}
+	atHeadquarters := x.overview.Config.Headquarters()
+
+	// If the image was promoted under another tag, say so.
+	if why := x.describeOtherTag(ref, digest); why != nil {
+		fix := causes.Fix(trouble)
+		if atHeadquarters {
+			fix = asPublisher(fix)
+		}
+		return causes.New(cause.HeldForPromotion, why, sentence.New("fix-tag-too", "if sites need this tag, too, %s", fix))
+	}
+
+	// Otherwise only headquarters can add something: its rollouts show how this repository was last promoted.
+	if !atHeadquarters {
+		return trouble
+	}
+	return causes.New(cause.HeldForPromotion, causes.Summary(trouble), asPublisher(promoteLike(x.lastPromotion, ref)))
 }
 
 // asPublisher adds to a fix the role that a promotion requires. Everybody who may view an image reads the fix,
@@ -92,7 +99,8 @@ func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentenc
 	}
 
 	args := ref.String()
-	if last.GetTag() != last.GetSourceTag() && last.GetTag() != ref.Tag {
+	lastUsedOtherTag := last.GetTag() != last.GetSourceTag()
+	if lastUsedOtherTag && last.GetTag() != ref.Tag {
 		args += " --as " + last.GetTag()
 	}
 	if last.GetRepository() != ref.Repository {
@@ -102,12 +110,8 @@ func promoteLike(last *catalogv1.RolloutItem, ref catalog.Ref) *sentence.Sentenc
 }
 
 // describeOtherTag returns a sentence that names another tag to which the image of a held ref was promoted. It
-// returns nil if no such tag is known.
+// returns nil if no such tag is known. The cache must describe the ref's repository.
 func (x *HeldTags) describeOtherTag(held catalog.Ref, digest string) *sentence.Sentence {
-	if x.repository != held.Repository {
-		x.loadRepository(held.Repository)
-	}
-
 	if other, ok := x.promotedAs[digest]; ok && other != held {
 		return sentence.New("promoted-as", "this tag is held, but its image was promoted as %s", other.String())
 	}
@@ -125,23 +129,31 @@ func (x *HeldTags) loadRepository(repository string) {
 	x.lastPromotion = nil
 
 	snap := x.overview.Node.Catalog()
+	x.loadRollouts(snap)
+	x.loadRecords(snap)
+}
 
-	// Only the rollouts contain the promotions into other repositories.
+// loadRollouts adds the promotions that the rollouts list. Only these include the promotions into other
+// repositories.
+func (x *HeldTags) loadRollouts(snap *catalog.Snapshot) {
 	for _, r := range snap.Rollouts() {
 		for _, item := range r.GetItems() {
-			if item.GetSourceRepository() != repository {
+			if item.GetSourceRepository() != x.repository {
 				continue
 			}
 			promoted := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 			x.promotedAs[item.GetTarget().GetDigest()] = promoted
-			if catalog.PinnedDigest(item.GetTag()) == "" {
+			if isPin := catalog.PinnedDigest(item.GetTag()) != ""; !isPin {
 				x.lastPromotion = item
 			}
 		}
 	}
+}
 
-	// Releases yields the records of all ordinary tags, which excludes signatures and pins.
-	for rec := range snap.Releases(repository) {
+// loadRecords adds the promotions that the repository's own records show.
+func (x *HeldTags) loadRecords(snap *catalog.Snapshot) {
+	// Despite its name, Snapshot.Releases yields records: those of all tags except signatures and pins.
+	for rec := range snap.Releases(x.repository) {
 		ref := catalog.RefOf(rec)
 		for _, release := range rec.GetReleases() {
 			if isPromotion(release) {
@@ -149,11 +161,12 @@ func (x *HeldTags) loadRepository(repository string) {
 			}
 		}
 
-		// If a rollout made the last change of the record, also count two more kinds of images as promoted:
-		// the tag's base, which is its image for the groups without a release, and the images in its history.
-		if desired.ChangedBy(rec) == "" {
+		if isChangedByRollout := desired.ChangedBy(rec) != ""; !isChangedByRollout {
 			continue
 		}
+
+		// Rollouts move this tag. So its base, the image for the groups without a release, counts as promoted. So do
+		// its earlier images.
 		if base := catalog.TagDigest(rec); base != "" {
 			x.promotedAs[base] = ref
 		}

@@ -58,7 +58,8 @@ type selection struct {
 	snap *catalog.Snapshot
 	// pattern selects the repositories. "**" selects all of them.
 	pattern string
-	// isSelected selects records within these repositories.
+	// isSelected selects records within these repositories. In this file, "raw" is a record as the catalog stores
+	// it, with the images for all groups.
 	isSelected func(*catalogv1.Record) bool
 }
 
@@ -79,43 +80,69 @@ func (s selection) byName(yield func(*catalogv1.Record) bool) {
 }
 
 // newest returns up to n selected images, the most recently changed image first.
-func (s selection) newest(n int) (top []publishOrder) {
-	// To limit the memory, top is cut back to the n newest images whenever it has grown to twice that size.
-	truncate := func() {
-		slices.SortFunc(top, publishOrder.compare)
-		top = top[:min(n, len(top))]
-	}
-	// add is also the yield function for byName, and returns true to get all records.
-	add := func(raw *catalogv1.Record) bool {
-		top = append(top, publishOrderOf(raw))
-		if len(top) >= 2*n {
-			truncate()
-		}
-		return true
-	}
-
-	if s.pattern != "**" {
-		s.byName(add)
+func (s selection) newest(n int) []publishOrder {
+	top := newestImages{limit: n}
+	if s.pattern == "**" {
+		s.addLatestRevisions(&top)
 	} else {
-		// For the whole catalog it is enough to read the latest revisions. Go backward from the end, in ranges
-		// that double in size, until n images are found.
-		end := s.snap.Position().GetRevision()
-		for step := uint64(n); end > 0 && len(top) < n; step *= 2 {
-			start := end - min(end, step)
-			for raw := range s.snap.Since(start) {
-				if raw.GetRevision() > end || s.ctx.Err() != nil {
-					break
-				}
-				if s.isSelected(raw) {
-					add(raw)
-				}
-			}
-			end = start
+		for raw := range s.byName {
+			top.add(raw)
 		}
 	}
+	top.truncate()
+	return top.images
+}
 
-	truncate()
-	return top
+// addLatestRevisions fills top without reading the whole catalog. It goes backward from the latest revision, in
+// ranges that double in size, until enough selected images are found.
+func (s selection) addLatestRevisions(top *newestImages) {
+	end := s.snap.Position().GetRevision()
+	for step := uint64(top.limit); end > 0 && len(top.images) < top.limit; step *= 2 {
+		start := end - min(end, step)
+		for raw := range s.snap.Since(start) {
+			if raw.GetRevision() > end || s.ctx.Err() != nil {
+				break
+			}
+			if s.isSelected(raw) {
+				top.add(raw)
+			}
+		}
+		end = start
+	}
+}
+
+// recordsOf yields the records of the given images, in the order of their names.
+func (s selection) recordsOf(images []publishOrder) iter.Seq[*catalogv1.Record] {
+	sortedByName := slices.SortedFunc(slices.Values(images), func(x, y publishOrder) int {
+		return strings.Compare(x.ref.String(), y.ref.String())
+	})
+	return func(yield func(*catalogv1.Record) bool) {
+		for _, image := range sortedByName {
+			raw, _ := s.snap.Get(image.ref)
+			if !yield(raw) {
+				return
+			}
+		}
+	}
+}
+
+// newestImages collects the newest of many images, and needs memory for only twice as many as it keeps.
+type newestImages struct {
+	limit  int
+	images []publishOrder
+}
+
+func (top *newestImages) add(raw *catalogv1.Record) {
+	top.images = append(top.images, publishOrderOf(raw))
+	if len(top.images) >= 2*top.limit {
+		top.truncate()
+	}
+}
+
+// truncate sorts the images, the newest first, and drops those beyond the limit.
+func (top *newestImages) truncate() {
+	slices.SortFunc(top.images, publishOrder.compare)
+	top.images = top.images[:min(top.limit, len(top.images))]
 }
 
 // Images calls send for each image that a request selects, in the order of their names. viewable is the region
@@ -128,61 +155,20 @@ func (o *Overview) Images(
 	ctx context.Context, req *adminv1.ImagesRequest, viewable *region.Region, size func(*catalogv1.Record) int64,
 	send func(*adminv1.ImagesResponse) error,
 ) error {
-	matches := pasted.Finder(req.GetContains())
-	selected := selection{
-		ctx:     ctx,
-		snap:    o.Node.Catalog(),
-		pattern: cmp.Or(req.GetRepository(), "**"),
-		isSelected: func(raw *catalogv1.Record) bool {
-			if !viewable.SubscribesTo(raw.GetRepository()) {
-				return false
-			}
-			image := o.describeImage(raw, viewable)
-			if !req.GetAll() {
-				// By default, deleted tags and the tags of signatures and attestations are left out.
-				if image.Deleted || catalog.SignedDigest(raw.GetTag()) != "" {
-					return false
-				}
-			}
-			return matches(image.Ref, image.Digest)
-		},
-	}
+	selected := o.selectImages(ctx, req, viewable)
+	countLimit := o.countLimit()
 
-	// countLimit is the maximum number of images whose sites are counted. It is 0 except at the leader
-	// (IsRoot), which alone has the reports of the sites.
-	countLimit := 0
-	if o.Node.IsRoot() {
-		countLimit = maxCounted / max(1, len(o.Node.Health().Sites))
-	}
-
-	// Choose the records to send. The newest images are needed if the request asks only for them, or if there
-	// are too many images to count the sites of all.
+	// The newest images are needed if the request asks only for them, or if there are too many images to count
+	// the sites of all.
 	records := iter.Seq[*catalogv1.Record](selected.byName)
 	var newest []publishOrder
 	if n := int(req.GetNewest()); n > 0 {
 		newest = selected.newest(n)
-		sortedByName := slices.SortedFunc(slices.Values(newest), func(x, y publishOrder) int {
-			return strings.Compare(x.ref.String(), y.ref.String())
-		})
-		records = func(yield func(*catalogv1.Record) bool) {
-			for _, x := range sortedByName {
-				raw, _ := selected.snap.Get(x.ref)
-				if !yield(raw) {
-					return
-				}
-			}
-		}
+		records = selected.recordsOf(newest)
 	} else if countLimit > 0 && selected.snap.Len() > countLimit {
 		newest = selected.newest(countLimit)
 	}
-
-	// Count the sites of all images, or of none if this is not the leader. If the limit is reached, count only
-	// the countLimit newest images: those that sort no later than last.
-	isCounted := func(*catalogv1.Record) bool { return countLimit > 0 }
-	if countLimit > 0 && len(newest) >= countLimit {
-		last := newest[countLimit-1]
-		isCounted = func(raw *catalogv1.Record) bool { return publishOrderOf(raw).compare(last) <= 0 }
-	}
+	isCounted := chooseCounted(newest, countLimit)
 
 	// Send the records in batches.
 	versions := o.Versions()
@@ -201,6 +187,46 @@ func (o *Overview) Images(
 		return status.FromContextError(ctx.Err()).Err()
 	}
 	return o.sendImages(batch, viewable, versions, isCounted, size, send)
+}
+
+// selectImages returns the records that a request selects, among those that the caller may view.
+func (o *Overview) selectImages(ctx context.Context, req *adminv1.ImagesRequest, viewable *region.Region) selection {
+	matches := pasted.Finder(req.GetContains())
+	isSelected := func(raw *catalogv1.Record) bool {
+		if !viewable.SubscribesTo(raw.GetRepository()) {
+			return false
+		}
+		image := o.describeImage(raw, viewable)
+		if !req.GetAll() {
+			// By default, deleted tags and the tags of signatures and attestations are left out.
+			if image.Deleted || catalog.SignedDigest(raw.GetTag()) != "" {
+				return false
+			}
+		}
+		return matches(image.Ref, image.Digest)
+	}
+	return selection{ctx: ctx, snap: o.Node.Catalog(), pattern: cmp.Or(req.GetRepository(), "**"), isSelected: isSelected}
+}
+
+// countLimit returns the maximum number of images in one list whose sites are counted.
+func (o *Overview) countLimit() int {
+	if !o.Node.IsRoot() {
+		return 0 // only the leader has the reports of the sites
+	}
+	return maxCounted / max(1, len(o.Node.Health().Sites))
+}
+
+// chooseCounted returns the test for the images whose sites are counted, which are at most countLimit. If the list
+// may be longer than that, newest must have its newest images.
+func chooseCounted(newest []publishOrder, countLimit int) func(*catalogv1.Record) bool {
+	if countLimit == 0 {
+		return func(*catalogv1.Record) bool { return false }
+	}
+	if len(newest) < countLimit {
+		return func(*catalogv1.Record) bool { return true }
+	}
+	oldestCounted := newest[countLimit-1]
+	return func(raw *catalogv1.Record) bool { return publishOrderOf(raw).compare(oldestCounted) <= 0 }
 }
 
 // sendImages sends one batch of images. It counts the sites only for the records that isCounted selects.
@@ -281,7 +307,7 @@ func (o *Overview) countSites(viewable *region.Region, records []*catalogv1.Reco
 
 	var reports []*treev1.SiteHealth
 	for _, h := range view.Sites {
-		if h.GetRegistryType() != "none" && viewable.Has(h.GetGroup()) {
+		if !isWitness(h) && viewable.Has(h.GetGroup()) {
 			reports = append(reports, sitestatus.ReportFor(view, h))
 		}
 	}
@@ -289,13 +315,14 @@ func (o *Overview) countSites(viewable *region.Region, records []*catalogv1.Reco
 	for i, rec := range records {
 		var c siteCount
 		for _, h := range reports {
-			switch fabric.At(h, refs[i], rec).State {
-			case states.Unsubscribed, states.Expired:
-				continue
-			case states.Delivered:
-				c.delivered++
+			state := fabric.At(h, refs[i], rec).State
+			if state == states.Unsubscribed || state == states.Expired {
+				continue // the site need not have the image
 			}
 			c.sites++
+			if state == states.Delivered {
+				c.delivered++
+			}
 		}
 		out[rec] = c
 	}

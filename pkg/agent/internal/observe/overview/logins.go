@@ -27,6 +27,7 @@ func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*tr
 	for _, g := range groups {
 		path := g.GetGroup()
 		_, g.IgnoredLogins = pull.IgnoredLogins(snap.GroupConfigs(), path)
+		// Headquarters writes the access table, so its limit is a problem of that group.
 		if o.Config.Headquarters() && path == o.Config.Group {
 			_, g.UnlistedProjects = projects.WantedTable(snap, path, sites[path])
 		}
@@ -44,7 +45,10 @@ func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*tr
 // additional entry for that.
 func robotDifferences(h *treev1.SiteHealth, table pull.Table) []*treev1.RobotDifference {
 	state := h.GetPull()
-	if state.GetRobotsChecksum() == pullrobot.SiteOf(table, h.GetGroup()).FullChecksum() {
+
+	// The site reports the checksum of the accounts with which it has compared its robots.
+	currentChecksum := pullrobot.SiteOf(table, h.GetGroup()).FullChecksum()
+	if state.GetRobotsChecksum() == currentChecksum {
 		return state.GetRobots()
 	}
 	return append(slices.Clone(state.GetRobots()), &treev1.RobotDifference{State: string(problem.RobotNotCompared)})

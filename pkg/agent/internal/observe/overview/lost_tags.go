@@ -18,8 +18,9 @@ import (
 // maxLostAge is the age up to which a tag that disappears counts as lost. An older tag is assumed to have been
 // deleted by a retention rule.
 //
-// The limit must cover a restore of the registry from a backup that the agent's marker image does not reveal.
-// Such a restore loses at most the last six hours. The rest allows for the outage before the restore.
+// A registry loses tags when it is restored from a backup. The agent usually notices that by a marker image that
+// it keeps there. The limit must cover a restore that the marker does not reveal, which loses at most the last six
+// hours. The rest allows for the outage before the restore.
 const maxLostAge = 7 * 24 * time.Hour
 
 // IsLost reports whether a deletion is about a lost tag. A deletion is the catalog's note that a tag has
@@ -52,7 +53,7 @@ func sitesWithLostTag(snap *catalog.Snapshot, d *catalogv1.Deletion) (sites []st
 // the members that have lost no tag.
 func lostTags(snap *catalog.Snapshot) (all []*adminv1.LostTags) {
 	if len(snap.Members()) < 2 {
-		return nil
+		return nil // no other registry can still have a tag
 	}
 
 	bySite := map[string]*adminv1.LostTags{}

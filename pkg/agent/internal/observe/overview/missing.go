@@ -32,7 +32,6 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	}
 
 	snap := o.Node.Catalog()
-	ref := catalog.Ref{Repository: repo, Tag: reference}
 	siteText := "fanout site " + o.Config.Site
 	if !isKnownName {
 		// Name both possible reasons. The rules of registry.names can't be reversed, so the agent can't
@@ -49,31 +48,32 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 	if catalog.ValidDigest(reference) {
 		return o.whyMissingDigest(snap, repo, reference, siteText)
 	}
+	return o.whyMissingTag(snap, catalog.Ref{Repository: repo, Tag: reference}, siteText)
+}
 
+// whyMissingTag is the part of WhyMissing for a tag in a subscribed repository. siteText names this site.
+func (o *Overview) whyMissingTag(snap *catalog.Snapshot, ref catalog.Ref, siteText string) string {
 	record, inCatalog := snap.Get(ref)
-
-	// Treat a tag that is deleted for all groups (a tombstone) as if it had no record.
 	if catalog.Tombstone(record) {
-		record = nil
+		record = nil // a tag that is deleted for all groups is treated as if it did not exist
 	}
+	verdict := o.localVerdict(ref, record)
 
-	// Evaluate the ref in the same way as for "fanoutctl where", with a minimal report of this site.
-	report := o.Refs.Coverage()
-	report.Site = o.Config.Site
-	report.Group = o.Config.Group
-	report.State = string(states.Synced)
-	fabric := o.Fabric(tree.HealthView{AsOf: o.Env.Now()})
-	verdict := fabric.AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
-
+	// First ask whether the subscription leaves the tag out. If it does not select the tag's name, the text is the
+	// same whether or not the tag exists.
 	switch {
 	case verdict.Cause == status.NotSelected, record == nil && !o.Desired.IsSelectedAt(o.Config.Group, ref):
 		return siteText + " is not subscribed to this tag"
 	case verdict.Cause == status.NotKept:
 		return "the tag is not among the newest ones, to which " + siteText + " is subscribed"
-	case !inCatalog && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
-		// A partial catalog has only the records that the group's subscription needs. It lacks the records of
-		// old tags, so an old tag looks like a tag that never existed.
+	}
+
+	if !inCatalog && o.mayLackOldTags(snap, ref.Repository) {
 		return siteText + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
+	}
+
+	// The site should get the tag if it exists, so explain how far it has come.
+	switch {
 	case record == nil || verdict.State.Is(states.Unsubscribed, states.Expired):
 		return ""
 	case verdict.Want == "":
@@ -87,6 +87,24 @@ func (o *Overview) WhyMissing(names *naming.Names, name, reference string) strin
 		return "the tag is held back at " + siteText + "; run 'fanoutctl why'"
 	}
 	return ""
+}
+
+// localVerdict returns the state of a ref at this site. It evaluates the ref in the same way as "fanoutctl where",
+// with a minimal report of this site. record may be nil.
+func (o *Overview) localVerdict(ref catalog.Ref, record *catalogv1.Record) status.Verdict {
+	report := o.Refs.Coverage()
+	report.Site = o.Config.Site
+	report.Group = o.Config.Group
+	report.State = string(states.Synced)
+	fabric := o.Fabric(tree.HealthView{AsOf: o.Env.Now()})
+	return fabric.AtWithReport(status.Report{Site: report, Pending: o.Refs.NextWork(ref)}, ref, record)
+}
+
+// mayLackOldTags reports whether the catalog may have dropped the records of a repository's old tags. A partial
+// catalog has only the records that the group's subscription needs. So once the group has as many tags as it keeps,
+// an old tag looks like a tag that never existed.
+func (o *Overview) mayLackOldTags(snap *catalog.Snapshot, repo string) bool {
+	return snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull()
 }
 
 // whyMissingDigest is the part of WhyMissing for a digest in a subscribed repository. siteText names this
@@ -144,16 +162,14 @@ func (o *Overview) imageStatusAt(snap *catalog.Snapshot, group, repo, digest str
 func (o *Overview) imageStatusInRecord(record *catalogv1.Record, group, digest string) imageStatus {
 	projected := catalog.Project(record, group)
 	isCurrent := digest != "" && catalog.TagDigest(projected) == digest
-	groupKeepsTag := func() bool {
-		return o.Desired.IsSubscribedAt(group, record.GetRepository()) && o.Desired.IsKeptAt(group, catalog.RefOf(record))
-	}
 
 	switch {
 	case catalog.Tombstone(record), catalog.Optional(projected):
 		return imageUnknown // the tag is deleted, or has expired
-	case isCurrent && groupKeepsTag():
-		return imageKept
 	case isCurrent:
+		if o.Desired.IsSubscribedAt(group, record.GetRepository()) && o.Desired.IsKeptAt(group, catalog.RefOf(record)) {
+			return imageKept
+		}
 		return imageLeftOut
 	case desired.HasContent(record, digest):
 		return imageUnreleased
@@ -190,6 +206,10 @@ func (o *Overview) isLeftOut(group, name string) bool {
 	}
 
 	repo, tag, _ := strings.Cut(name, ":")
-	record, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
-	return listed && o.imageStatusInRecord(record, group, catalog.ShownBy(record, group)) == imageLeftOut
+	record, inCatalog := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
+	if !inCatalog {
+		return false
+	}
+	digestForGroup := catalog.ShownBy(record, group)
+	return o.imageStatusInRecord(record, group, digestForGroup) == imageLeftOut
 }

@@ -13,20 +13,13 @@ import (
 const maxMixedSettings = 100
 
 // mixedSettings returns the robot accounts, retention rules and immutability rules that differ between the
-// Harbors of headquarters. members are the reports of its members, which contain checksums of these settings.
+// Harbors of headquarters. members are the reports of its members. A report has a list of checksums for each kind
+// of setting and each project.
 func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting) {
-	// Collect the settings by kind and project, and then by site. Of the members that share a Harbor, only the
-	// first is counted.
+	// Collect the lists by kind and project, and then by site.
 	type key struct{ kind, project string }
 	lists := map[key]map[string]*treev1.HarborSettings{}
-	var counted []string
-	for _, member := range members {
-		isCounted := func(site string) bool { return slices.Contains(counted, site) }
-		if len(member.GetProjects().GetSettings()) == 0 || slices.ContainsFunc(member.GetSharesRegistryWith(), isCounted) {
-			continue
-		}
-
-		counted = append(counted, member.GetSite())
+	for _, member := range onePerHarbor(members) {
 		for _, list := range member.GetProjects().GetSettings() {
 			k := key{list.GetKind(), list.GetProject()}
 			if lists[k] == nil {
@@ -47,10 +40,28 @@ func mixedSettings(members []*treev1.SiteHealth) (mixed []*adminv1.MixedSetting)
 	return mixed[:min(len(mixed), maxMixedSettings)]
 }
 
+// onePerHarbor returns the members that have reported settings. Of those that share a Harbor, it returns only the
+// first.
+func onePerHarbor(members []*treev1.SiteHealth) (chosen []*treev1.SiteHealth) {
+	for _, member := range members {
+		if len(member.GetProjects().GetSettings()) == 0 {
+			continue
+		}
+		hasSameHarbor := func(other *treev1.SiteHealth) bool {
+			return slices.Contains(member.GetSharesRegistryWith(), other.GetSite())
+		}
+		if !slices.ContainsFunc(chosen, hasSameHarbor) {
+			chosen = append(chosen, member)
+		}
+	}
+	return chosen
+}
+
 // compareSettings compares the settings of one kind and one project between sites. It returns the settings
 // that are missing at a site, or whose checksums differ.
 func compareSettings(kind, project string, bySite map[string]*treev1.HarborSettings) (mixed []*adminv1.MixedSetting) {
-	// all contains each name that any site has, with the checksum of one of those sites.
+	// all contains each name that any site has, with the checksum of one of those sites. It does not matter which:
+	// if the sites disagree, at least one differs from it.
 	all := map[string]uint32{}
 	for _, list := range bySite {
 		maps.Copy(all, list.GetChecksums())
@@ -67,7 +78,9 @@ func compareSettings(kind, project string, bySite map[string]*treev1.HarborSetti
 			} else {
 				setting.MissingAt = append(setting.MissingAt, site)
 			}
-			differs = differs || !found || siteChecksum != checksum
+			if !found || siteChecksum != checksum {
+				differs = true
+			}
 		}
 
 		if differs {

@@ -189,17 +189,10 @@ func (o *Overview) unknownRefWithReceipts(view tree.HealthView, ref catalog.Ref,
 		return o.notPinnedError(ref)
 	}
 
-	// The user may have typed the name of a site or a group, which got the default tag "latest". If so,
-	// suggest the right command.
+	// The user may have typed the name of a site or a group, which got the default tag "latest".
 	if ref.Tag == "latest" {
-		name := ref.Repository
-		if h := FindSite(view, name); h != nil {
-			return status.Errorf(codes.NotFound,
-				"%s is a site of %s, not a ref; to see what it lacks, run 'fanoutctl describe %s'", name, h.GetGroup(), name)
-		}
-		if groups := o.groupsNamed(view, name); len(groups) > 0 {
-			return status.Errorf(codes.NotFound,
-				"%s is a group, not a ref; to see its sites, run 'fanoutctl tree %[1]s'", groups[0])
+		if err := o.checkNotSiteOrGroup(view, ref.Repository); err != nil {
+			return err
 		}
 	}
 
@@ -213,24 +206,42 @@ func (o *Overview) unknownRefWithReceipts(view tree.HealthView, ref catalog.Ref,
 			grouppath.Parent(o.Config.Group), o.SimilarRefsHint(ref)+o.WhyIncomplete())
 	}
 	for _, site := range slices.Sorted(maps.Keys(receipts)) {
-		if receipts[site].Shown != "" {
+		if hasTag := receipts[site].Shown != ""; hasTag {
 			return status.Errorf(codes.NotFound, "%s is not in the catalog: the registry of %s has it, but it is not published yet; "+
 				"to publish it now, run: fanoutctl publish %[1]s", ref, site)
 		}
 	}
 
-	// The reason is not known, so list everything that may help.
+	// No registry that was asked has the ref, and the reason is not known. So list everything that may help.
 	notes := []string{"'fanoutctl images' lists what is" + HostHint(ref) + o.SimilarRefsHint(ref) + o.WhyIncomplete()}
 	if o.History.HasExisting(ref.Repository) {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish --existing %s' publishes its images from before fanout", ref.Repository))
 	}
+	notes = append(notes, o.notesOnUnknownPushes(ref, receipts)...)
+	return status.Errorf(codes.NotFound, "%s is not in the catalog; %s", ref, strings.Join(notes, "; "))
+}
 
-	// Add a note for each unread registry: a registry of headquarters that may have unknown pushes. A polled
-	// registry is unread because it sends no webhooks. If such a registry has sent a receipt, it lacks the ref,
-	// since the loop above would have returned otherwise.
+// checkNotSiteOrGroup returns an error that suggests the right command if a name that should be a ref is a site or
+// a group.
+func (o *Overview) checkNotSiteOrGroup(view tree.HealthView, name string) error {
+	if h := FindSite(view, name); h != nil {
+		return status.Errorf(codes.NotFound,
+			"%s is a site of %s, not a ref; to see what it lacks, run 'fanoutctl describe %s'", name, h.GetGroup(), name)
+	}
+	if groups := o.groupsNamed(view, name); len(groups) > 0 {
+		return status.Errorf(codes.NotFound,
+			"%s is a group, not a ref; to see its sites, run 'fanoutctl tree %[1]s'", groups[0])
+	}
+	return nil
+}
+
+// notesOnUnknownPushes returns a note for each unread registry, which is a registry of headquarters that may have
+// pushes of which the agents do not know yet. A polled registry is unread because it sends no webhooks. lacking has
+// an entry for each site whose registry has just answered that it lacks the ref.
+func (o *Overview) notesOnUnknownPushes(ref catalog.Ref, lacking map[string]trust.Receipt) (notes []string) {
 	anyPolled := false
 	for _, r := range o.UnreadRegistries() {
-		if _, asked := receipts[r.GetSite()]; asked && r.GetPolled() {
+		if _, lacksRef := lacking[r.GetSite()]; lacksRef && r.GetPolled() {
 			notes = append(notes, fmt.Sprintf("the registry of %s does not have it", r.GetSite()))
 			continue
 		}
@@ -241,7 +252,7 @@ func (o *Overview) unknownRefWithReceipts(view tree.HealthView, ref catalog.Ref,
 	if anyPolled {
 		notes = append(notes, fmt.Sprintf("'fanoutctl publish %s' at headquarters publishes a push at once", ref))
 	}
-	return status.Errorf(codes.NotFound, "%s is not in the catalog; %s", ref, strings.Join(notes, "; "))
+	return notes
 }
 
 // whyNotInPartialCatalog returns why a ref may exist although this group's catalog has no record of it. A
@@ -261,14 +272,18 @@ func (o *Overview) whyNotInPartialCatalog(ref catalog.Ref) string {
 		return "subscribe.tags does not select it"
 	case catalog.SignedDigest(ref.Tag) != "":
 		return "only the signatures of the images that it keeps are delivered"
-	case partial.GetKeep() > 0:
-		// Name subscribe.keep only if the catalog has at least one ref of the repository. That setting always
-		// leaves some refs, so it can't explain a repository that has none.
-		for range snap.Refs(ref.Repository) {
-			return "subscribe.keep limits it to the newest " + phrase.Count(partial.GetKeep(), "image") + " of each repository"
-		}
+	case partial.GetKeep() > 0 && hasAnyRef(snap, ref.Repository):
+		// subscribe.keep always leaves some refs, so it can't explain a repository that has none.
+		return "subscribe.keep limits it to the newest " + phrase.Count(partial.GetKeep(), "image") + " of each repository"
 	}
 	return ""
+}
+
+func hasAnyRef(snap *catalog.Snapshot, repository string) bool {
+	for range snap.Refs(repository) {
+		return true
+	}
+	return false
 }
 
 // CheckArgumentOrder returns an error if the user has swapped the ref and the site in "fanoutctl why".
@@ -288,7 +303,8 @@ func (o *Overview) SimilarRefsHint(ref catalog.Ref) string {
 	names := o.RefsLike(ref.String())
 	near := nearest(ref.String(), names)
 
-	// If the repository exists, suggest its nearest tags, however much they differ.
+	// If the repository exists, RefsLike has returned only its refs. Then suggest the nearest ones, however much they
+	// differ.
 	isKnownRepository := len(names) > 0 && strings.HasPrefix(names[0], ref.Repository+":")
 	if isKnownRepository {
 		near = nearestWithin(ref.String(), names, math.MaxInt)

@@ -114,7 +114,7 @@ func (o *Overview) Fabric(view tree.HealthView) status.Fabric {
 func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (sites []string) {
 	digest := catalog.ShownBy(rec, o.Config.Group)
 	for _, h := range o.Node.Health().Sites {
-		if h.GetRegistryType() == "none" || !o.Subscribes(h.GetGroup(), ref.Repository) {
+		if isWitness(h) || !o.Subscribes(h.GetGroup(), ref.Repository) {
 			continue
 		}
 		if catalog.ShownBy(rec, h.GetGroup()) != digest {
@@ -125,13 +125,20 @@ func (o *Overview) SitesWithoutImage(ref catalog.Ref, rec *catalogv1.Record) (si
 	return sites
 }
 
+// isWitness reports whether a site is a witness, which votes in its group but has no registry.
+func isWitness(h *treev1.SiteHealth) bool { return h.GetRegistryType() == "none" }
+
 // IsSilent reports whether there is no contact with a site now.
 func IsSilent(h *treev1.SiteHealth) bool { return states.OfSite(h).IsSilent() }
 
 // OpenRefs returns the number of refs that are pending at a site. It does not count the accepted and the held
 // refs, which are left as they are on purpose.
 func OpenRefs(h *treev1.SiteHealth) uint64 {
-	return h.GetPendingTotal() - min(h.GetPendingAccepted()+h.GetPendingHeld(), h.GetPendingTotal())
+	leftOnPurpose := h.GetPendingAccepted() + h.GetPendingHeld()
+	if leftOnPurpose > h.GetPendingTotal() {
+		return 0
+	}
+	return h.GetPendingTotal() - leftOnPurpose
 }
 
 // FormatTime formats a time in UTC for a message to a person. t may be nil.
