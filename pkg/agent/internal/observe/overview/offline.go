@@ -42,8 +42,7 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 			continue
 		}
 
-		// If the start of the outage is not known, AsTime returns the year 1970. The allowed time has then
-		// passed, and the group is not marked.
+		// If the start of the outage is not known, it is taken as the year 1970, and so the group is not marked.
 		since := cmp.Or(g.LastContact, outageStarts()[g.Group]).AsTime()
 		until := since.Add(maxOffline)
 		if !until.After(o.Env.Now()) || missesRollback(snap, g.Group) {
@@ -64,9 +63,15 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 func recordedOutages(snap *catalog.Snapshot) map[string]*timestamppb.Timestamp {
 	since := map[string]*timestamppb.Timestamp{}
 	for _, e := range snap.Episodes() {
-		if e.GetGroupLost() && e.GetEnd() == nil {
-			for _, group := range append([]string{e.GetGroup()}, e.GetAffected()...) {
-				since[group] = cmp.Or(since[group], e.GetLastStart())
+		isOngoingOutage := e.GetGroupLost() && e.GetEnd() == nil
+		if !isOngoingOutage {
+			continue
+		}
+
+		// The outage also counts for the groups that it cuts off. The first episode of a group decides.
+		for _, group := range append([]string{e.GetGroup()}, e.GetAffected()...) {
+			if since[group] == nil {
+				since[group] = e.GetLastStart()
 			}
 		}
 	}
@@ -75,7 +80,7 @@ func recordedOutages(snap *catalog.Snapshot) map[string]*timestamppb.Timestamp {
 
 // purgesIn returns the records that purge images.
 func purgesIn(snap *catalog.Snapshot) (purges []*catalogv1.Record) {
-	for rec := range snap.Marked() {
+	for rec := range snap.Marked() { // only the unusual records
 		if catalog.IsPurge(rec) {
 			purges = append(purges, rec)
 		}
@@ -86,13 +91,18 @@ func purgesIn(snap *catalog.Snapshot) (purges []*catalogv1.Record) {
 // missesRollback reports whether a group may still have a release that was rolled back. It reads the rollouts,
 // which only headquarters stores.
 func missesRollback(snap *catalog.Snapshot, group string) bool {
-	hasRelease := func(g *catalogv1.RolloutGroup) bool {
-		gotRelease := g.GetAttempts() > 0
-		return g.GetGroup() == group && gotRelease && g.GetPhase() != catalog.GroupRolledBack
+	for _, r := range snap.Rollouts() {
+		if wasRolledBack := r.GetUndone() != nil; !wasRolledBack {
+			continue
+		}
+		for _, g := range r.GetGroups() {
+			gotRelease := g.GetAttempts() > 0
+			if g.GetGroup() == group && gotRelease && g.GetPhase() != catalog.GroupRolledBack {
+				return true
+			}
+		}
 	}
-	return slices.ContainsFunc(snap.Rollouts(), func(r *catalogv1.Rollout) bool {
-		return r.GetUndone() != nil && slices.ContainsFunc(r.GetGroups(), hasRelease)
-	})
+	return false
 }
 
 // recentRevisions is the number of revisions that are searched for a missed rollback if a site's last report
@@ -112,13 +122,14 @@ func (o *Overview) missesRollbackByRecords(report *treev1.SiteHealth, since time
 
 	snap := o.Node.Catalog()
 	for rec := range snap.Since(lastRevisionAt(report, snap)) {
-		if desired.ChangedBy(rec) == "" || !o.Subscribes(report.GetGroup(), rec.GetRepository()) {
+		isChangedByRollout := desired.ChangedBy(rec) != ""
+		if !isChangedByRollout || !o.Subscribes(report.GetGroup(), rec.GetRepository()) {
 			continue
 		}
 
-		rolloutID, mayHaveHadRelease := o.rolloutAtSite(report, rec, since)
+		rolloutID := o.rolloutAtSite(report, rec, since)
 		isOfRollout := func(release *catalogv1.Release) bool { return release.GetRollout() == rolloutID }
-		if mayHaveHadRelease && !slices.ContainsFunc(rec.GetReleases(), isOfRollout) {
+		if rolloutID != "" && !slices.ContainsFunc(rec.GetReleases(), isOfRollout) {
 			return true
 		}
 	}
@@ -137,25 +148,24 @@ func lastRevisionAt(report *treev1.SiteHealth, snap *catalog.Snapshot) uint64 {
 	return 0
 }
 
-// rolloutAtSite returns the rollout whose release a site may have had when it went offline. since is the start
-// of the outage. rec is the ref's current record, which a rollout has changed. ok is false if the site had no
-// release that can have been rolled back.
-func (o *Overview) rolloutAtSite(
-	report *treev1.SiteHealth, rec *catalogv1.Record, since time.Time,
-) (rolloutID string, ok bool) {
+// rolloutAtSite returns the ID of the rollout whose release a site may have had when it went offline. It returns ""
+// if the site had no release that can have been rolled back. since is the start of the outage. rec is the ref's
+// current record, which a rollout has changed.
+func (o *Overview) rolloutAtSite(report *treev1.SiteHealth, rec *catalogv1.Record, since time.Time) string {
 	if recordAtSite := o.recordAt(report, catalog.RefOf(rec)); recordAtSite != nil {
 		release := desired.ReleaseFor(recordAtSite, report.GetGroup())
-		// A release also leaves the record when its image becomes the tag's image for all groups. That is no rollback.
-		hasBecomeBase := release.GetTarget().GetDigest() == catalog.TagDigest(rec)
-		return release.GetRollout(), release.GetRollout() != "" && !hasBecomeBase
+		if release.GetTarget().GetDigest() == catalog.TagDigest(rec) {
+			return "" // the release has become the tag's image for all groups, which is no rollback
+		}
+		return release.GetRollout()
 	}
 
-	// The record that the site had is no longer known, so assume the rollout that made the last change.
-	if status.HasReported(report) {
-		return desired.ChangedBy(rec), true
+	// The record that the site had is no longer known. If the site has missed the last change, assume the rollout
+	// that made it. With a report, the caller passes only such records. Without one, the time must decide.
+	if status.HasReported(report) || rec.GetPublishedAt().AsTime().After(since) {
+		return desired.ChangedBy(rec)
 	}
-	changedDuringOutage := rec.GetPublishedAt().AsTime().After(since)
-	return desired.ChangedBy(rec), changedDuringOutage
+	return ""
 }
 
 // purgeTime is how long a purge is assumed to take at a site whose last report is not known.
@@ -163,22 +173,30 @@ const purgeTime = time.Hour
 
 // missesPurge reports whether a site that has been offline since the given time may still serve a purged
 // image. purges is the result of purgesIn.
-func (o *Overview) missesPurge(h *treev1.SiteHealth, purges []*catalogv1.Record, since time.Time) bool {
-	isUnfinished := func(p *treev1.OpenPurge) bool {
-		return p.GetState() == states.PurgeWaits || p.GetState() == states.PurgeRefused
-	}
-	isMissed := func(rec *catalogv1.Record) bool {
-		// A report has the revision up to which the site has processed purges, so the later ones are missed.
-		// Without a report, assume that the site has finished only the purges that began at least purgeTime
-		// before its outage.
-		switch {
-		case h.GetRegistryType() == "none", !o.Subscribes(h.GetGroup(), rec.GetRepository()):
-			return false
-		case status.HasReported(h):
-			return rec.GetRevision() > h.GetPurges().GetRevision()
+func (o *Overview) missesPurge(report *treev1.SiteHealth, purges []*catalogv1.Record, since time.Time) bool {
+	for _, p := range report.GetPurges().GetOpen() {
+		if p.GetState() == states.PurgeWaits || p.GetState() == states.PurgeRefused {
+			return true // the site knew of this purge, but had not finished it
 		}
-		return rec.GetPublishedAt().AsTime().After(since.Add(-purgeTime))
+	}
+	if isWitness(report) {
+		return false
 	}
 
-	return slices.ContainsFunc(h.GetPurges().GetOpen(), isUnfinished) || slices.ContainsFunc(purges, isMissed)
+	for _, rec := range purges {
+		if o.Subscribes(report.GetGroup(), rec.GetRepository()) && purgeCameTooLate(report, rec, since) {
+			return true
+		}
+	}
+	return false
+}
+
+// purgeCameTooLate reports whether a site went offline before it had processed the purge in rec.
+func purgeCameTooLate(report *treev1.SiteHealth, rec *catalogv1.Record, offlineSince time.Time) bool {
+	if status.HasReported(report) {
+		processedUpTo := report.GetPurges().GetRevision()
+		return rec.GetRevision() > processedUpTo
+	}
+	// Without a report, assume that the site needed purgeTime for it.
+	return rec.GetPublishedAt().AsTime().After(offlineSince.Add(-purgeTime))
 }

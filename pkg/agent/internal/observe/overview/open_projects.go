@@ -22,75 +22,92 @@ import (
 // sites contains the reports of each group's sites. Only the leader of headquarters has all the reports that
 // this check needs.
 func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
-	// privatePatterns contains a pattern for each project that is private in a registry of this agent's group.
-	var privatePatterns []string
-	for _, h := range sites[o.Config.Group] {
-		for _, project := range h.GetProjects().GetPrivate() {
-			privatePatterns = append(privatePatterns, project+"/**")
-		}
-	}
-	slices.Sort(privatePatterns)
-	privatePatterns = slices.Compact(privatePatterns)
-
+	privatePatterns := privateProjectPatterns(sites[o.Config.Group])
 	snap := o.Node.Catalog()
 	if len(privatePatterns) == 0 && !pull.AnyRequiresLogin(snap.GroupConfigs()) {
 		return
 	}
 
-	// One example repository stands for each project. The examples are cached by the settings that select
-	// them, because hundreds of groups have only a few different settings.
-	examplesBySettings := map[string][]string{}
+	examples := loginExamples{snap: snap, privatePatterns: privatePatterns, cache: map[string][]string{}}
 	for _, group := range groups {
-		catalogGroup, _ := snap.Group(group.GetGroup())
-
-		// Find the group's subscription. It needs Own, the values from the group's configuration. If the
-		// group's agents are too old to report them, use the default subscription.
-		subscription := groupconfig.Subscription(nil)
-		if catalogGroup.GetOwn() != nil {
-			resolved := groupconfig.Resolve(catalogGroup.GetOwn(), snap.GroupConfigs(), group.GetGroup())
-			subscription = groupconfig.Subscription(resolved)
-		}
-
-		setting := pull.Setting(snap.GroupConfigs(), group.GetGroup())
-		loginPatterns := setting.GetLogin().GetPatterns()
-		isOpenOnPurpose := setting.GetPrivate() == pull.PrivateOpen
-		key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), catalogGroup.GetDemand(), loginPatterns, isOpenOnPurpose)
-		examples, known := examplesBySettings[key]
-		if !known {
-			// Take separate examples for pull.login and for the private projects. A site may require a login
-			// for the repositories in pull.login, and still serve the rest of a private project without one.
-			examples = exampleRepositories(snap, loginPatterns, nil /* except */, subscription, catalogGroup)
-			if !isOpenOnPurpose {
-				examples = append(examples, exampleRepositories(snap, privatePatterns, loginPatterns, subscription, catalogGroup)...)
-			}
-			examplesBySettings[key] = examples
-		}
-
-		for _, repo := range examples {
-			servesOpenly := func(h *treev1.SiteHealth) bool {
-				// The public side of a mixed project is already listed as a problem of its own.
-				hasOwnProblem := isPublicInMixed(group, h.GetSite(), naming.ProjectOf(repo))
-				return !hasOwnProblem && servesWithoutLogin(h, group, repo)
-			}
-			if slices.ContainsFunc(sites[group.GetGroup()], servesOpenly) {
+		for _, repo := range examples.forGroup(group.GetGroup()) {
+			if isOpenInGroup(group, sites[group.GetGroup()], repo) {
 				group.OpenProjects = append(group.OpenProjects, naming.ProjectOf(repo))
 			}
 		}
-
 		slices.Sort(group.OpenProjects)
 		group.OpenProjects = slices.Compact(group.OpenProjects)
 	}
 }
 
-// exampleRepositories returns at most one repository of each project. The repository must:
-//
-//   - match patterns, and not match except
-//   - match the group's demand, which is the set of repositories that the group gets from its parent
-//   - match subscription
-//   - have an image
-//
-// Neither the demand nor the subscription is enough alone. The demand includes repositories that only the
-// groups below need, and the subscription includes repositories that no grant allows.
+// privateProjectPatterns returns a pattern for each project that is private in the registry of any of the sites.
+func privateProjectPatterns(sites []*treev1.SiteHealth) (patterns []string) {
+	for _, h := range sites {
+		for _, project := range h.GetProjects().GetPrivate() {
+			patterns = append(patterns, project+"/**")
+		}
+	}
+	slices.Sort(patterns)
+	return slices.Compact(patterns)
+}
+
+// isOpenInGroup reports whether any of a group's sites serves a repository without a login.
+func isOpenInGroup(group *adminv1.TreeGroup, sites []*treev1.SiteHealth, repo string) bool {
+	for _, h := range sites {
+		if isPublicInMixed(group, h.GetSite(), naming.ProjectOf(repo)) {
+			continue // it is already listed as a problem that the project is public here, and private in another Harbor
+		}
+		if servesWithoutLogin(h, group, repo) {
+			return true
+		}
+	}
+	return false
+}
+
+// loginExamples finds repositories that should require a login. One such example stands for its whole project.
+type loginExamples struct {
+	snap            *catalog.Snapshot
+	privatePatterns []string
+	// cache has the results by the settings that select them. Hundreds of groups have only a few different settings.
+	cache map[string][]string
+}
+
+// forGroup returns the examples among the repositories that a group has.
+func (e loginExamples) forGroup(path string) []string {
+	catalogGroup, _ := e.snap.Group(path)
+	subscription := subscriptionOfGroup(e.snap, catalogGroup, path)
+	setting := pull.Setting(e.snap.GroupConfigs(), path)
+	loginPatterns := setting.GetLogin().GetPatterns()
+	isOpenOnPurpose := setting.GetPrivate() == pull.PrivateOpen
+
+	key := fmt.Sprint(subscription.GetRepositories(), subscription.GetExclude(), catalogGroup.GetDemand(),
+		loginPatterns, isOpenOnPurpose)
+	if examples, known := e.cache[key]; known {
+		return examples
+	}
+
+	// Take separate examples for pull.login and for the private projects. A site may require a login for the
+	// repositories in pull.login, and still serve the rest of a private project without one.
+	examples := exampleRepositories(e.snap, loginPatterns, nil /* except */, subscription, catalogGroup)
+	if !isOpenOnPurpose {
+		ofPrivateProjects := exampleRepositories(e.snap, e.privatePatterns, loginPatterns, subscription, catalogGroup)
+		examples = append(examples, ofPrivateProjects...)
+	}
+	e.cache[key] = examples
+	return examples
+}
+
+// subscriptionOfGroup returns the subscription that is in force for the group with the given path. It needs Own, the
+// values from the group's configuration. If its agents are too old to report them, the default applies.
+func subscriptionOfGroup(snap *catalog.Snapshot, group *catalogv1.Group, path string) *catalogv1.Subscription {
+	if group.GetOwn() == nil {
+		return groupconfig.Subscription(nil)
+	}
+	return groupconfig.Subscription(groupconfig.Resolve(group.GetOwn(), snap.GroupConfigs(), path))
+}
+
+// exampleRepositories returns at most one repository of each project. The repository must match patterns, must not
+// match except, must be delivered to the group, and must have an image.
 //
 // group is the group's entry in the catalog, and is nil for headquarters.
 func exampleRepositories(
@@ -107,17 +124,24 @@ func exampleRepositories(
 				continue
 			}
 
-			demanded := group == nil || catalog.MatchScope(group.GetDemand(), repo)
-			if !demanded || !catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo) {
-				continue
-			}
-			if hasImage(snap, repo) {
+			if isDeliveredTo(group, subscription, repo) && hasImage(snap, repo) {
 				repos = append(repos, repo)
 				found[project] = true
 			}
 		}
 	}
 	return repos
+}
+
+// isDeliveredTo reports whether a group's own registries get a repository. It must match both the subscription and
+// the demand, which is what the group gets from its parent. The demand alone includes repositories that only the
+// groups below need, and the subscription alone includes repositories that no grant allows.
+func isDeliveredTo(group *catalogv1.Group, subscription *catalogv1.Subscription, repo string) bool {
+	hasParent := group != nil
+	if hasParent && !catalog.MatchScope(group.GetDemand(), repo) {
+		return false
+	}
+	return catalog.MatchPatterns(subscription.GetRepositories(), subscription.GetExclude(), repo)
 }
 
 // hasImage reports whether a repository has a tag that is not deleted.
@@ -141,8 +165,8 @@ func servesWithoutLogin(h *treev1.SiteHealth, g *adminv1.TreeGroup, repo string)
 		servesNetwork := slices.ContainsFunc(g.GetMembers(), func(m *adminv1.TreeMember) bool {
 			return m.GetSite() == h.GetSite() && len(m.GetRegistryUrls()) > 0
 		})
-		// A repository needs a login if it matches Login, or if its project is private. So the list of public
-		// projects does not matter here.
+		// The rules lack the list of public projects. It does not matter, since repo is only an example of a private
+		// project or of pull.login.
 		rules := pull.Rules{Private: h.GetPull().GetPrivate(), Login: h.GetPull().GetLogin()}
 		return servesNetwork && !h.GetPullNeedsLogin() && !rules.NeedsLogin(repo)
 	}

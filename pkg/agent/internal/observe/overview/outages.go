@@ -26,7 +26,8 @@ type Outages struct {
 // Outages returns a new Outages, which computes the list of problems when it is first needed.
 func (o *Overview) Outages() Outages {
 	return Outages{sync.OnceValue(func() map[string]problem.Problem {
-		problems := problem.List(problem.Facts{Tree: o.Tree("")})
+		const wholeTree = ""
+		problems := problem.List(problem.Facts{Tree: o.Tree(wholeTree)})
 		return problem.Outages(problems)
 	})}
 }
@@ -34,8 +35,8 @@ func (o *Overview) Outages() Outages {
 // OutageAbove returns the outage of a higher group that prevents a group from reporting. The second result is
 // false if there is no such outage.
 func (x Outages) OutageAbove(group string) (problem.Problem, bool) {
-	p, hidden := x.byGroup()[group]
-	return p, hidden
+	outage, found := x.byGroup()[group]
+	return outage, found
 }
 
 // Redirect corrects the fix (Mend) in t, which is the cause that is displayed for a site of the given group.
@@ -46,17 +47,22 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 		return t
 	}
 
-	outage, hidden := x.OutageAbove(group)
-	if outage.Severity == problem.Advice {
-		// The list of problems has no fix for a group that is allowed to be offline, so use the standard fix.
-		outage.Fix = problem.FixUnreachable(outage.Subject.Group)
+	outage, found := x.OutageAbove(group)
+	if !found {
+		return t
 	}
-	if !hidden || outage.Fix == nil {
+
+	fix := outage.Fix
+	if mayBeOffline := outage.Severity == problem.Advice; mayBeOffline {
+		// The list of problems has no fix for a group that is allowed to be offline, so use the standard fix.
+		fix = problem.FixUnreachable(outage.Subject.Group)
+	}
+	if fix == nil {
 		return t
 	}
 
 	t = proto.CloneOf(t)
-	t.Mend, t.MendSentence = sentence.Fields(outage.Fix)
+	t.Mend, t.MendSentence = sentence.Fields(fix)
 	return t
 }
 

@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -32,45 +33,59 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	held := o.HeldTags()
 	outages := o.Outages()
 	for _, ref := range refs {
-		pending := view.Pending(site, ref)
-		siteRef := &adminv1.SiteRef{Site: site, Group: report.GetGroup()}
-		rec, hasRecord := o.Node.Catalog().Get(ref)
-		switch {
-		case hasRecord:
-			siteRef = o.SiteRef(view, report, ref, rec)
-
-			// If the tag is held, explain that with what this agent's catalog has about promotions.
-			reported := siteRef.GetTrouble()
-			if refined := held.Explainer(rec)(reported); refined != reported {
-				status.SetProblem(siteRef, refined)
-			}
-		case tree.Unpublished(pending): // a first push has no record yet
-			status.FillReported(siteRef, pending)
-		default:
+		reported := view.Pending(site, ref)
+		siteRef := o.stateOfPending(view, report, ref, reported, held)
+		if siteRef == nil {
 			continue
 		}
 
-		// A site in shadow mode may report a tag that the subscription leaves out in favor of newer tags.
-		// Display what the site has reported, instead of "unsubscribed".
-		if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(pending.GetTrouble()) {
-			status.FillReported(siteRef, pending)
-		}
-
-		// Skip a ref that is not missing, unless it has new referrers that are not published.
+		// A ref that the site has is still listed if it has unpublished referrers, such as a new signature.
+		hasUnpublishedReferrers := reported.GetReferrers()
 		state := states.Of(siteRef)
 		isMissing := state.IsMissing() && state != states.Expired
-		if !isMissing && !pending.GetReferrers() {
+		if !isMissing && !hasUnpublishedReferrers {
 			continue
 		}
-
 		versions.AddTo(ref, siteRef)
 
-		// Use the problem that was computed here, because the problem in the site's report may be out of date.
+		// Prefer the problem that was computed here, because the reported one may be out of date. But only the
+		// report says why referrers are not published.
 		problem := outages.Redirect(report.GetGroup(), siteRef.GetTrouble())
-		if pending.GetReferrers() {
-			problem = pending.GetTrouble()
+		if hasUnpublishedReferrers {
+			problem = reported.GetTrouble()
 		}
 		out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: siteRef, Trouble: problem})
 	}
 	return out
+}
+
+// stateOfPending returns the state of a ref at the site that has sent report. reported is the ref's entry in that
+// report. The result is nil if the ref is neither in the catalog nor an unpublished push.
+func (o *Overview) stateOfPending(
+	view tree.HealthView, report *treev1.SiteHealth, ref catalog.Ref, reported *treev1.PendingRef, held *HeldTags,
+) *adminv1.SiteRef {
+	var siteRef *adminv1.SiteRef
+	rec, hasRecord := o.Node.Catalog().Get(ref)
+	switch {
+	case hasRecord:
+		siteRef = o.SiteRef(view, report, ref, rec)
+
+		// If the tag waits for a promotion, this agent's catalog may have a better explanation.
+		explainHeld := held.Explainer(rec)
+		if refined := explainHeld(siteRef.GetTrouble()); refined != siteRef.GetTrouble() {
+			status.SetProblem(siteRef, refined)
+		}
+	case tree.Unpublished(reported): // a first push has no record yet
+		siteRef = &adminv1.SiteRef{Site: report.GetSite(), Group: report.GetGroup()}
+		status.FillReported(siteRef, reported)
+	default:
+		return nil
+	}
+
+	// A site in shadow mode, which only observes its registry, may report a tag that the subscription leaves out in
+	// favor of newer tags. Display what the site has reported, instead of "unsubscribed".
+	if states.Of(siteRef) == states.Unsubscribed && causes.IsShadow(reported.GetTrouble()) {
+		status.FillReported(siteRef, reported)
+	}
+	return siteRef
 }

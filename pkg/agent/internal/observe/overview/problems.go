@@ -91,31 +91,11 @@ const revocationDelay = time.Minute
 // of the site's certificate, and finally whether the site itself has reported why it takes no part in its
 // group.
 func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
-	site := report.GetSite()
-	for _, revocation := range table.GetRevocations() {
-		id := identity.ID{Group: report.GetGroup(), Site: site}
-		if revocation.GetId() != id.String() {
-			continue
-		}
-		hasNewCertificate := report.GetLastContact().AsTime().After(revocation.GetAt().AsTime().Add(revocationDelay))
-		if hasNewCertificate {
-			continue
-		}
-
-		if report.GetLastContact() == nil {
-			// A new leader can't determine whether the machine was replaced. If it was, "ca unrevoke" would
-			// admit the old machine, so the fix does not suggest that command.
-			return causes.New(cause.Revoked,
-				sentence.New("certificate-once-revoked",
-					"a certificate of %s was revoked by %s at %s, and the site may have got a new one since then",
-					site, revocation.GetBy(), FormatTime(revocation.GetAt())),
-				sentence.New("fix-certificate-once-revoked",
-					"if %s has joined again, start its agent or fix the network to it; otherwise let it join with a new token", site))
-		}
-		return causes.New(cause.Revoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
-			site, revocation.GetBy(), FormatTime(revocation.GetAt())), FixRevoked(report.GetGroup(), site))
+	if revocation := findRevocation(report, table); revocation != nil {
+		return revokedProblem(report, revocation)
 	}
 
+	site := report.GetSite()
 	end := report.GetCertificateExpires()
 	hasExpired := end != nil && !end.AsTime().After(now)
 	if hasExpired && !report.GetCertificateRenews() {
@@ -126,6 +106,39 @@ func exclusionProblem(report *treev1.SiteHealth, table *catalogv1.Access, now ti
 	}
 
 	return proto.CloneOf(report.GetDown()) // nil unless the site has reported why it is down
+}
+
+// findRevocation returns the revocation that may still keep a site out, or nil if there is none.
+func findRevocation(report *treev1.SiteHealth, table *catalogv1.Access) *catalogv1.Revocation {
+	id := identity.ID{Group: report.GetGroup(), Site: report.GetSite()}
+	for _, revocation := range table.GetRevocations() {
+		if revocation.GetId() != id.String() {
+			continue
+		}
+		effectiveAt := revocation.GetAt().AsTime().Add(revocationDelay)
+		if hasNewCertificate := report.GetLastContact().AsTime().After(effectiveAt); !hasNewCertificate {
+			return revocation
+		}
+	}
+	return nil
+}
+
+// revokedProblem returns the problem that a site's certificate was revoked.
+func revokedProblem(report *treev1.SiteHealth, revocation *catalogv1.Revocation) *treev1.Trouble {
+	site := report.GetSite()
+	if report.GetLastContact() != nil {
+		return causes.New(cause.Revoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
+			site, revocation.GetBy(), FormatTime(revocation.GetAt())), FixRevoked(report.GetGroup(), site))
+	}
+
+	// The last contact is not known, as at a new leader. So the machine may have been replaced since the revocation.
+	// Then "ca unrevoke" would admit the old machine, so this fix does not suggest that command.
+	return causes.New(cause.Revoked,
+		sentence.New("certificate-once-revoked",
+			"a certificate of %s was revoked by %s at %s, and the site may have got a new one since then",
+			site, revocation.GetBy(), FormatTime(revocation.GetAt())),
+		sentence.New("fix-certificate-once-revoked",
+			"if %s has joined again, start its agent or fix the network to it; otherwise let it join with a new token", site))
 }
 
 // FixRevoked returns the advice on how to bring back a site whose certificate was revoked.
