@@ -64,23 +64,34 @@ func (m *verifiedMark) load(path string, step int, log *slog.Logger) {
 	m.stored = m.current
 }
 
-// set changes the mark, and writes the file unless the mark has only risen by less than m.step. The caller
-// must hold m.mu.
+// set changes the mark, and writes the file if that is worth it. The caller must hold m.mu.
 func (m *verifiedMark) set(state markState) {
 	m.current = state
-	isSmallRise := m.stored.Revision <= state.Revision && state.Revision < m.stored.Revision+m.step
-	if state.Basis == m.stored.Basis && isSmallRise {
+	if !m.needsWrite(state) {
 		return
 	}
 
 	data, _ := json.Marshal(state) // a string and a number can't fail
-	err := os.WriteFile(m.path, data, 0o600)
-	if err == nil {
-		m.stored = state
-	} else if !m.failing {
-		m.log.Warn("storing which records are verified failed; a restart verifies them again", "error", err)
+	if err := os.WriteFile(m.path, data, 0o600); err != nil {
+		// Warn only about the first of a series of failures.
+		if !m.failing {
+			m.log.Warn("storing which records are verified failed; a restart verifies them again", "error", err)
+		}
+		m.failing = true
+		return
 	}
-	m.failing = err != nil
+	m.stored = state
+	m.failing = false
+}
+
+// needsWrite reports whether the file must be updated for state. The caller must hold m.mu.
+func (m *verifiedMark) needsWrite(state markState) bool {
+	// The file must not claim more than is verified.
+	if state.Basis != m.stored.Basis || state.Revision < m.stored.Revision {
+		return true
+	}
+	// It may lag behind a little, which only costs some work after a restart.
+	return state.Revision >= m.stored.Revision+m.step
 }
 
 // raise raises the mark to revision. expected is the state that the caller read before it verified the
@@ -92,8 +103,9 @@ func (m *verifiedMark) raise(expected markState, revision uint64) (accepted bool
 	if m.current != expected {
 		return false
 	}
-	expected.Revision = max(expected.Revision, revision)
-	m.set(expected)
+	raised := m.current
+	raised.Revision = max(raised.Revision, revision)
+	m.set(raised)
 	return true
 }
 
@@ -122,22 +134,27 @@ func (s *trustState) noteUnverified(rec *catalogv1.Record) {
 
 	state := s.mark.current
 	state.failures++
-	if rec.GetRevision() <= state.Revision && state.Revision > 0 {
-		// Lower the mark to the revision before the record, but not below 0.
-		state.Revision = max(rec.GetRevision(), 1) - 1
-		defer s.recheck.Notify()
+	isCovered := state.Revision > 0 && rec.GetRevision() <= state.Revision
+	if !isCovered {
+		s.mark.set(state)
+		return
 	}
+
+	// Lower the mark to the revision before the record, but not below 0. Then wake the leader's check.
+	state.Revision = max(rec.GetRevision(), 1) - 1
 	s.mark.set(state)
+	s.recheck.Notify()
 }
 
 // lowerMarkForImported verifies records that were just imported from the parent, and lowers the mark for each one
 // that fails.
 //
-// It verifies only the records up to revisionBeforeImport, because the mark may already be above them.
-// replaceUnverifiedRecords starts at the mark, so it would miss these records, but finds the newer ones.
+// The leader's check (replaceUnverifiedRecords) reads only the records above the mark. An import may also bring
+// records with old revisions, which that check would miss. So only those are verified here: the records up to
+// revisionBeforeImport.
 func (s *trustState) lowerMarkForImported(records []*catalogv1.Record, revisionBeforeImport uint64, snap *catalog.Snapshot) {
-	if document, _ := s.keysAndNewest(); document == nil {
-		return
+	if keys, _ := s.keysAndNewest(); keys == nil {
+		return // nothing can be verified without the signing keys
 	}
 
 	for _, rec := range records {

@@ -150,24 +150,13 @@ func (l *leadership) serveTunnel(
 		return err
 	}
 
-	// Turn off the stream's timeout for silence, because a tunnel may be idle forever. The connection and the
-	// Attach stream still detect when the child is gone.
+	// A tunnel may be idle forever, so mark the stream as busy, which turns off its timeout for silence. The
+	// connection and the Attach stream still detect when the child is gone.
 	live.busy.Store(true)
 
-	// The client gets its end of the pipe only once. After that connection has ended, it can't reconnect.
 	clientEnd, streamEnd := net.Pipe()
 	defer streamEnd.Close()
-	var dialed atomic.Bool
-	dial := func(context.Context, string) (net.Conn, error) {
-		if dialed.Swap(true) {
-			return nil, errors.New("the tunnel has ended")
-		}
-		return liveness.Conn(clientEnd), nil
-	}
-	// The idle timeout 0 keeps gRPC from closing that connection while it is unused.
-	opts := slices.Concat(l.node.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
-		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
-	conn, err := grpc.NewClient("passthrough:///"+hello.GetGroup(), opts...)
+	conn, err := l.node.newTunnelClient(hello.GetGroup(), clientEnd)
 	if err != nil {
 		return fmt.Errorf("tunnel to %s: %w", hello.GetGroup(), err)
 	}
@@ -201,38 +190,61 @@ func (l *leadership) serveTunnel(
 	return copyBothWays(live.ctx, streamEnd, stop, recv, send)
 }
 
-// setTunnel makes t the tunnel of an attached child, closes the child's earlier tunnel, and returns the child.
-// streamID is the ID of the child's Attach stream, which an older agent leaves empty. setTunnel returns nil if
-// the group is not attached, or is attached through another site or stream.
-func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
-	var earlier *tunnel
-	// The earlier tunnel is closed after the unlock, since closing a stalled tunnel takes seconds.
-	defer func() {
-		if earlier != nil {
-			_ = earlier.conn.Close()
+// newTunnelClient returns a gRPC client that calls a child group through pipe. The client gets the pipe only
+// once, so it can't reconnect after the tunnel has ended.
+func (n *Node) newTunnelClient(group string, pipe net.Conn) (*grpc.ClientConn, error) {
+	var dialed atomic.Bool
+	dial := func(context.Context, string) (net.Conn, error) {
+		if dialed.Swap(true) {
+			return nil, errors.New("the tunnel has ended")
 		}
-	}()
+		return liveness.Conn(pipe), nil
+	}
 
+	// The idle timeout 0 keeps gRPC from closing the pipe while it is unused.
+	opts := slices.Concat(n.cfg.TunnelOptions, callerr.Options(dial, insecure.NewCredentials()),
+		[]grpc.DialOption{grpc.WithIdleTimeout(0)})
+	return grpc.NewClient("passthrough:///"+group, opts...)
+}
+
+// setTunnel makes t the tunnel of an attached child, closes the child's earlier tunnel, and returns the child.
+// It returns nil if no child is attached with this group, site and stream.
+func (l *leadership) setTunnel(group, streamID string, t *tunnel) *child {
 	l.mu.Lock()
-	defer l.mu.Unlock()
+	c := l.attachedChildLocked(group, t.site, streamID)
+	if c == nil {
+		l.mu.Unlock()
+		return nil
+	}
+	earlier := c.tunnel
+	c.tunnel = t
+	l.mu.Unlock()
+
+	// Close the earlier tunnel without the lock, since closing a stalled tunnel takes seconds.
+	if earlier != nil {
+		_ = earlier.conn.Close()
+	}
+	return c
+}
+
+// attachedChildLocked returns the child of a group that is attached through a site and an Attach stream, or nil
+// if there is none. An older agent leaves streamID empty, which matches any stream. The caller must hold l.mu.
+func (l *leadership) attachedChildLocked(group, site, streamID string) *child {
 	c := l.children[group]
 	if c == nil {
 		return nil
 	}
 
-	// If the tunnel belongs to the stream of a "rival", give it to that rival. A rival is the older of two
-	// agents that both claim to lead the child group. Its Attach stream stays open, to find out whether both
-	// agents are alive.
+	// The stream may be that of a "rival": the older of two agents that both claim to lead the child group. Its
+	// Attach stream stays open, to find out whether both agents are alive.
 	if i := slices.IndexFunc(c.rivals, func(r *rival) bool { return r.streamID == streamID }); i >= 0 {
 		c = c.rivals[i].child
 	}
+
 	isOtherStream := streamID != "" && c.streamID != streamID
-	if c.site != t.site || isOtherStream {
+	if c.site != site || isOtherStream {
 		return nil
 	}
-
-	earlier = c.tunnel
-	c.tunnel = t
 	return c
 }
 
@@ -259,41 +271,12 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 	defer stop()
 	defer pipe.Close()
 
-	// Copy from the pipe to the stream.
 	sendErr := make(chan error, 1)
-	wg.Go(func() {
-		// The buffer is small, because a parent has one for each child, and most calls are small.
-		buf := make([]byte, maxTunnelData/4)
-		for {
-			n, err := pipe.Read(buf)
-			if err == nil {
-				err = send(slices.Clone(buf[:n]))
-			}
-			if err != nil {
-				sendErr <- err
-				return
-			}
-		}
-	})
+	wg.Go(func() { sendErr <- copyFromPipe(pipe, send) })
 
-	// Copy from the stream to the pipe. Nothing waits for this goroutine. It ends with the stream's context at
-	// the latest.
+	// Nothing waits for this goroutine. It ends with the stream's context at the latest.
 	recvErr := make(chan error, 1)
-	go func() {
-		for {
-			data, err := recv()
-			if err == nil && len(data) > maxTunnelData {
-				err = message.Errorf("%d bytes in one message of a tunnel", len(data))
-			}
-			if err == nil {
-				_, err = pipe.Write(data)
-			}
-			if err != nil {
-				recvErr <- err
-				return
-			}
-		}
-	}()
+	go func() { recvErr <- copyToPipe(pipe, recv) }()
 
 	select {
 	case err := <-sendErr:
@@ -302,6 +285,37 @@ func copyBothWays(ctx context.Context, pipe net.Conn, stop func(), recv func() (
 		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+}
+
+// copyFromPipe sends the bytes that it reads from pipe, until an error occurs.
+func copyFromPipe(pipe net.Conn, send func([]byte) error) error {
+	// The buffer is small, because a parent has one for each child, and most calls are small.
+	buf := make([]byte, maxTunnelData/4)
+	for {
+		n, err := pipe.Read(buf)
+		if err != nil {
+			return err
+		}
+		if err := send(slices.Clone(buf[:n])); err != nil {
+			return err
+		}
+	}
+}
+
+// copyToPipe writes the bytes that it receives to pipe, until an error occurs.
+func copyToPipe(pipe net.Conn, recv func() ([]byte, error)) error {
+	for {
+		data, err := recv()
+		if err != nil {
+			return err
+		}
+		if len(data) > maxTunnelData {
+			return message.Errorf("%d bytes in one message of a tunnel", len(data))
+		}
+		if _, err := pipe.Write(data); err != nil {
+			return err
+		}
 	}
 }
 
@@ -364,6 +378,7 @@ func (a *attachClient) runTunnel(ctx context.Context, addr, streamID string) (es
 		tunnelConn.auth = p.AuthInfo
 	}
 
+	// cancel is deferred a second time, so that ServeTunnel is told to stop before wg waits for it.
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()

@@ -128,22 +128,30 @@ func (l *leadership) stopAwaiting(ctx context.Context) error {
 // welcome is sent, because the welcome would make the child follow.
 func (l *leadership) yieldIfChildHeardFormer(ctx context.Context, hello *treev1.Hello) error {
 	snap := l.node.Catalog()
-	hasFormerEpoch := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil
-	// The child still follows the former headquarters, unless its operator has decided to switch to this
-	// successor's epoch (Accepted).
-	followsFormer := hasFormerEpoch && hello.GetAccepted() != snap.Position().GetEpoch()
-	if !recovery.IsUnfollowed(snap.Recovery()) || !followsFormer || hello.GetHeardHeadquarters() == nil {
+	age := hello.GetHeardHeadquarters() // the time since the child's last contact with its headquarters
+	if !recovery.IsUnfollowed(snap.Recovery()) || !followsFormer(hello, snap) || age == nil {
 		return nil
 	}
 
-	// Compute the earliest time at which the child may have heard the former headquarters. The hello has the
-	// age of that contact, but the hello itself may have been delayed by up to the timeout of a call.
-	heardAt := l.node.cfg.Env.Now().Add(-hello.GetHeardHeadquarters().AsDuration() - l.node.cfg.Timeouts.Call)
+	// Assume the earliest possible time of that contact. The hello may have been delayed by up to the timeout of
+	// a call.
+	maxAge := age.AsDuration() + l.node.cfg.Timeouts.Call
+	heardAt := l.node.cfg.Env.Now().Add(-maxAge)
 	if heardAt.Before(snap.Recovery().GetFinishedAt().AsTime()) {
 		return nil // the former headquarters may have been stopped before the restore was finished
 	}
 
-	return l.yieldToFormer(ctx, cmp.Or(message.Shorten(hello.GetHeadquartersAddress()), hello.GetGroup()))
+	// If the child reports no address, its name at least tells an operator where to ask.
+	where := cmp.Or(message.Shorten(hello.GetHeadquartersAddress()), hello.GetGroup())
+	return l.yieldToFormer(ctx, where)
+}
+
+// followsFormer reports whether the sender of a hello still follows the former headquarters: it has an earlier
+// epoch, and its operator has not decided to switch to the epoch of snap.
+func followsFormer(hello *treev1.Hello, snap *catalog.Snapshot) bool {
+	hasFormerEpoch := ancestorOf(snap.Ancestors(), hello.GetPosition().GetEpoch()) != nil
+	hasAcceptedSuccessor := hello.GetAccepted() == snap.Position().GetEpoch()
+	return hasFormerEpoch && !hasAcceptedSuccessor
 }
 
 // possibleFollowers returns the groups that a successor waits for when its restore is finished. One of them
@@ -152,12 +160,16 @@ func (n *Node) possibleFollowers(snap *catalog.Snapshot, report *treev1.Recovery
 	health := n.Health()
 	ancestors := snap.Ancestors()
 
-	// Leave out the groups without a catalog. They may have been set up only for a drill, which is a restore
-	// that tests a backup. That such a group follows does not show that the real groups do.
-	mayHaveJoinedDrill := func(group string) bool { return health.Group(group).GetPosition().GetEpoch() == "" }
-	answeredWithCatalog := slices.DeleteFunc(slices.Clone(report.GetAnswered()), mayHaveJoinedDrill)
-	provinces := slices.Concat(answeredWithCatalog, report.GetMissing())
-
+	// The report divides the provinces into those that have answered the restored headquarters, and the missing
+	// ones. Leave out a group that has answered without a catalog. It may have been set up only for a drill, a
+	// restore that tests a backup. That such a group follows does not show that the real groups do.
+	var provinces []string
+	for _, group := range report.GetAnswered() {
+		if hasCatalog := health.Group(group).GetPosition().GetEpoch() != ""; hasCatalog {
+			provinces = append(provinces, group)
+		}
+	}
+	provinces = append(provinces, report.GetMissing()...)
 	if len(provinces) > 0 {
 		return provinces
 	}
@@ -195,13 +207,15 @@ func (l *leadership) awaitFollower(ctx context.Context) {
 // hasOnlyDetachedGroups reports whether the catalog has at least one group, and no group is connected to this
 // leader.
 func (l *leadership) hasOnlyDetachedGroups(snap *catalog.Snapshot) bool {
+	hasGroups := false
+	for range snap.Groups() {
+		hasGroups = true
+		break
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The loop only tests whether there is a first group.
-	for range snap.Groups() {
-		return len(l.children) == 0
-	}
-	return false
+	return hasGroups && len(l.children) == 0
 }
 
 // lookForSuccessor asks at the addresses of all members for a successor, and stops this headquarters if it
@@ -225,7 +239,7 @@ func (l *leadership) lookForSuccessor(ctx context.Context, snap *catalog.Snapsho
 	// and the address belong together.
 	var proof atomic.Pointer[treev1.Trust]
 	addr := l.node.findLeader(ctx, addrs, nil /* req */, func(id *treev1.IdentifyResponse) bool {
-		newest, _ := l.node.trust.verifyNewest(id.GetSuccessor())
+		newest, _ := l.node.trust.verifyNewest(id.GetSuccessor()) // nil if the proof is invalid
 		if !isSuccessorOf(newest, snap.Position().GetEpoch()) {
 			return false
 		}

@@ -23,83 +23,107 @@ import (
 // maxRefsPerRequest limits the refs in one call of GetRecords.
 const maxRefsPerRequest = 500
 
-// replaceUnverifiedRecords runs until live, the stream to the parent, ends. It replaces the records that this
-// member can't verify. Records that the parent can't replace are requested again after growing pauses.
-//
-// It checks the catalog after each change, beginning at the "mark": the stored revision up to which all
-// records are known to be verified. It raises the mark as long as no unverified record remains.
+// replaceUnverifiedRecords runs until live, the stream to the parent, ends. After each change of the catalog, it
+// replaces the records that this member can't verify. Records that the parent can't replace are requested again
+// after growing pauses.
 func (a *attachClient) replaceUnverifiedRecords(live *liveStream, conn grpc.ClientConnInterface) {
 	n := a.leader.node
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
-	// recheck fires when the signing keys have changed, or the mark was lowered.
+	// recheck fires when records that were already checked must be verified again, as after a change of keys.
 	recheck, stopRecheck := n.trust.recheck.Watch()
 	defer stopRecheck()
-	pauses := n.backoff(n.cfg.Timeouts.Newest / 2)
 
-	// checked is the revision up to which the records have been checked.
-	checked := uint64(0)
-	// hasUnreplaced is set if some record up to checked could not be replaced. While it is set, the mark does
-	// not rise, and each round checks only the records after checked. When it is cleared, the next round
-	// starts at the mark again.
-	hasUnreplaced := false
-	// retry fires when those records are due to be requested again.
+	r := &recordReplacer{client: a, conn: conn, pauses: n.backoff(n.cfg.Timeouts.Newest / 2)}
+	// retry fires when the records that could not be replaced are due to be requested again.
 	var retry <-chan time.Time
 
 	for {
-		keys, _ := n.trust.keysAndNewest()
-		if keys != nil && n.Catalog().Level() >= feature.ReplaceRecords {
-			snap := n.Catalog()
-			mark := n.trust.currentMark(snap)
-			if !hasUnreplaced {
-				checked = mark.Revision
-			}
-
-			unverified, checkedUpTo := n.trust.findUnverified(snap, checked)
-			replaced, err := a.refetchRecords(live.ctx, conn, unverified)
-			if err != nil {
-				n.log.Debug("the parent does not send records again", "error", err)
-			}
-			if replaced > 0 {
-				n.log.Info("replaced records that could not be verified", "count", replaced)
-				pauses.reset()
-			}
-			checked = checkedUpTo
-			if replaced < len(unverified) {
-				hasUnreplaced = true
-			}
-
-			if !hasUnreplaced {
-				raised := n.trust.mark.raise(mark, min(checkedUpTo, snap.Reached().GetRevision()))
-				if !raised {
-					continue // the mark has changed during the check, so start at its new value
-				}
-			}
-			if len(unverified) == maxRefsPerRequest && err == nil {
-				continue // there may be more records than fit into one request
-			}
+		if hasMore := r.checkOnce(live.ctx); hasMore {
+			continue
 		}
 
 		// A running timer is not restarted, so that it fires even if the catalog keeps changing.
-		if hasUnreplaced && retry == nil {
-			retry = time.After(pauses.nextPause())
+		if r.hasUnreplaced && retry == nil {
+			retry = time.After(r.pauses.nextPause())
 		}
 		select {
 		case <-live.ctx.Done():
 			return
 		case <-changed:
 		case <-recheck:
-			hasUnreplaced = false
+			r.hasUnreplaced = false
 			retry = nil
-			pauses.reset()
+			r.pauses.reset()
 		case <-retry:
-			hasUnreplaced = false
+			r.hasUnreplaced = false
 			retry = nil
 		}
 		if !pause(live.ctx, n.cfg.Timeouts.Settle) {
 			return
 		}
 	}
+}
+
+// recordReplacer has the progress of replaceUnverifiedRecords. A check normally begins at the "mark": the stored
+// revision up to which all records are known to be verified.
+type recordReplacer struct {
+	client *attachClient
+	conn   grpc.ClientConnInterface
+	// pauses are the pauses before records that could not be replaced are requested again.
+	pauses backoff
+
+	// checked is the revision up to which the records have been checked.
+	checked uint64
+	// hasUnreplaced is set if some record up to checked could not be replaced. The mark then does not rise, and
+	// the checks continue after checked. Clearing it makes the next check begin at the mark again.
+	hasUnreplaced bool
+}
+
+// checkOnce looks for unverified records, and requests them from the parent. If all are replaced, it raises the
+// mark. It reports whether another check should follow at once.
+func (r *recordReplacer) checkOnce(ctx context.Context) (hasMore bool) {
+	n := r.client.leader.node
+	keys, _ := n.trust.keysAndNewest()
+	if keys == nil || n.Catalog().Level() < feature.ReplaceRecords {
+		return false // nothing can be verified, or some member is too old to replace records
+	}
+
+	snap := n.Catalog()
+	mark := n.trust.currentMark(snap)
+	if !r.hasUnreplaced {
+		r.checked = mark.Revision
+	}
+	unverified, checkedUpTo := n.trust.findUnverified(snap, r.checked)
+	r.checked = checkedUpTo
+	parentAnswered := r.replace(ctx, unverified)
+
+	if !r.hasUnreplaced {
+		raised := n.trust.mark.raise(mark, min(checkedUpTo, snap.Reached().GetRevision()))
+		if !raised {
+			return true // the mark has changed during the check, so start at its new value
+		}
+	}
+	// After a full request, there may be more unverified records.
+	return parentAnswered && len(unverified) == maxRefsPerRequest
+}
+
+// replace requests records from the parent again, and notes if some remain unreplaced. It returns false after an
+// error.
+func (r *recordReplacer) replace(ctx context.Context, unverified []*catalogv1.Record) (ok bool) {
+	log := r.client.leader.node.log
+	replaced, err := r.client.refetchRecords(ctx, r.conn, unverified)
+	if err != nil {
+		log.Debug("the parent does not send records again", "error", err)
+	}
+	if replaced > 0 {
+		log.Info("replaced records that could not be verified", "count", replaced)
+		r.pauses.reset()
+	}
+	if replaced < len(unverified) {
+		r.hasUnreplaced = true
+	}
+	return err == nil
 }
 
 // findUnverified returns the records with a revision above after that this member can't verify, in revision
@@ -144,14 +168,8 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 		}
 
 		change := n.verifiedReplacements(resp.GetRecords(), storedByRef)
-
 		if len(change.Records) > 0 {
-			results, err := a.leader.propose(ctx, leaderActor, []*catalogv1.Change{
-				{Kind: &catalogv1.Change_ReplaceRecords{ReplaceRecords: change}}})
-			if err == nil {
-				err = results[0].Err
-			}
-			if err != nil {
+			if err := a.leader.commitReplacements(ctx, change); err != nil {
 				return replaced, fmt.Errorf("replacing records: %w", err)
 			}
 			replaced += len(change.Records)
@@ -161,6 +179,16 @@ func (a *attachClient) refetchRecords(ctx context.Context, conn grpc.ClientConnI
 		unverified = unverified[resp.GetAnswered():]
 	}
 	return replaced, nil
+}
+
+// commitReplacements commits change. It also returns an error if the catalog refuses it.
+func (l *leadership) commitReplacements(ctx context.Context, change *catalogv1.ReplaceRecords) error {
+	results, err := l.propose(ctx, leaderActor, []*catalogv1.Change{
+		{Kind: &catalogv1.Change_ReplaceRecords{ReplaceRecords: change}}})
+	if err != nil {
+		return err
+	}
+	return results[0].Err
 }
 
 // verifiedReplacements returns the change that replaces stored records with those received copies that can be
@@ -233,20 +261,26 @@ func (s *service) GetRecords(ctx context.Context, req *treev1.GetRecordsRequest)
 	if child == nil || child.site != req.GetSite() {
 		return nil, toStatus(ErrNotRoot) // the child's stream may go to an earlier leader
 	}
+	return n.answerGetRecords(req, child.demand)
+}
 
-	// The child gets only records in the part of its demand that the access file grants to it.
+// answerGetRecords returns the requested records, as many as fit into one message, or a gRPC status error. The
+// child gets only records in the part of its demand that the access file grants to it.
+func (n *Node) answerGetRecords(req *treev1.GetRecordsRequest, demand *catalogv1.Scope) (*treev1.GetRecordsResponse, error) {
 	snap := n.Catalog()
-	view := snap.View(snap.Cut(req.GetGroup(), child.demand))
+	view := snap.View(snap.Cut(req.GetGroup(), demand))
 	resp := &treev1.GetRecordsResponse{}
-	const fullSizeDivisor = 1
-	fits := n.newMessageSizeCheck(fullSizeDivisor)
+
+	// reserveRoom adds up the sizes of the records, and returns false when the message is full.
+	const fullSizeDivisor = 1 // the response may use the whole size of a message
+	reserveRoom := n.newMessageSizeCheck(fullSizeDivisor)
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {
 			return nil, toStatus(message.Errorf("%v", err))
 		}
 		if rec, ok := snap.Get(ref); ok && view.Match(rec) {
-			if !fits(rec) {
+			if !reserveRoom(rec) {
 				break
 			}
 			resp.Records = append(resp.Records, catalog.Within(rec, req.GetGroup()))

@@ -35,31 +35,11 @@ func (l *leadership) reconcile() {
 	for {
 		snap := n.Catalog()
 		l.table.NoteContact(l.groupSource)
-		n.trust.renew(snap)
+		n.trust.renew(snap) // headquarters regularly signs its newest revision
 
-		// A member is cloned if several agents claim to be it. cloned describes that, and is usually empty.
-		cloned := l.reportClones()
-		roster := l.makeRoster()
-		roster.Cloned = cloned
-		l.publishRoster(roster)
-
-		l.table.SetGroup(l.groupHealth(snap), l.groupSource)
-		l.table.NoteContact(l.groupSource) // the leader reports on its own group, so the last contact is now
-		l.table.KeepSites(n.cfg.Group, n.isMemberSite)
-		// A new leader first gives the sites and groups some time to connect.
-		if time.Since(l.began) > n.cfg.Timeouts.Grace {
-			l.markMissing(snap)
-		}
-
-		// Look first without the lock on the members. applyUpkeep takes that lock, and computes the changes again.
-		if len(l.upkeepChanges(snap)) > 0 {
-			if err := l.applyUpkeep(); err != nil && l.ctx.Err() == nil {
-				n.log.Warn("updating the group's catalog", "error", err)
-			}
-		}
-		if err := l.rememberFreezes(&freezes); err != nil && l.ctx.Err() == nil {
-			n.log.Warn("storing what frozen groups report", "error", err)
-		}
+		l.upkeepRoster()
+		l.upkeepHealth(snap)
+		l.upkeepCatalog(snap, &freezes)
 
 		select {
 		case <-l.ctx.Done():
@@ -74,6 +54,41 @@ func (l *leadership) reconcile() {
 		if !pause(l.ctx, n.cfg.Timeouts.Settle/4) {
 			return
 		}
+	}
+}
+
+// upkeepRoster computes the roster and publishes it.
+func (l *leadership) upkeepRoster() {
+	// A member is cloned if several agents claim to be it. cloned describes that, and is usually empty.
+	cloned := l.reportClones()
+	roster := l.makeRoster()
+	roster.Cloned = cloned
+	l.publishRoster(roster)
+}
+
+// upkeepHealth updates the group's own entry in l.table, and marks who is missing.
+func (l *leadership) upkeepHealth(snap *catalog.Snapshot) {
+	n := l.node
+	l.table.SetGroup(l.groupHealth(snap), l.groupSource)
+	l.table.NoteContact(l.groupSource) // the leader reports on its own group, so the last contact is now
+	l.table.KeepSites(n.cfg.Group, n.isMemberSite)
+
+	// A new leader first gives the sites and groups some time to connect.
+	if time.Since(l.began) > n.cfg.Timeouts.Grace {
+		l.markMissing(snap)
+	}
+}
+
+// upkeepCatalog commits the changes that the catalog needs, and logs any errors.
+func (l *leadership) upkeepCatalog(snap *catalog.Snapshot, freezes *freezeUpkeep) {
+	// Look first without the lock on the members. applyUpkeep takes that lock, and computes the changes again.
+	if len(l.upkeepChanges(snap)) > 0 {
+		if err := l.applyUpkeep(); err != nil && l.ctx.Err() == nil {
+			l.node.log.Warn("updating the group's catalog", "error", err)
+		}
+	}
+	if err := l.rememberFreezes(freezes); err != nil && l.ctx.Err() == nil {
+		l.node.log.Warn("storing what frozen groups report", "error", err)
 	}
 }
 
@@ -110,13 +125,18 @@ func (l *leadership) applyUpkeep() error {
 	}
 
 	results, err := l.propose(ctx, leaderActor, changes)
+	if err != nil {
+		return err
+	}
+
+	var refusals error
 	for i, r := range results {
 		if r.Err != nil {
 			l.refusedChanges[changeKey(changes[i])] = true
-			err = errors.Join(err, fmt.Errorf("change %d of %d: %w", i+1, len(changes), r.Err))
+			refusals = errors.Join(refusals, fmt.Errorf("change %d of %d: %w", i+1, len(changes), r.Err))
 		}
 	}
-	return err
+	return refusals
 }
 
 // changeKey identifies a change by its content.
@@ -131,10 +151,11 @@ func changeKey(c *catalogv1.Change) string {
 // upkeepChanges returns the result of catalogUpdates, without the changes that the catalog has refused in this
 // term.
 func (l *leadership) upkeepChanges(snap *catalog.Snapshot) []*catalogv1.Change {
-	return slices.DeleteFunc(l.catalogUpdates(snap), func(c *catalogv1.Change) bool {
-		// The test of the length saves encoding the change.
-		return len(l.refusedChanges) > 0 && l.refusedChanges[changeKey(c)]
-	})
+	changes := l.catalogUpdates(snap)
+	if len(l.refusedChanges) == 0 {
+		return changes // saves encoding each change
+	}
+	return slices.DeleteFunc(changes, func(c *catalogv1.Change) bool { return l.refusedChanges[changeKey(c)] })
 }
 
 // catalogUpdates returns the changes that bring the catalog up to date with this leader's view: its
@@ -206,6 +227,7 @@ func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
 // It skips groupChanges if an earlier call with the same inputs found no changes. Otherwise every push, which
 // changes the health of all groups, would cause a slow comparison of them all.
 func (l *leadership) groupChangesIfNeeded(snap *catalog.Snapshot, limit int) []*catalogv1.Change {
+	// During the grace period, a new leader still waits for the groups to connect.
 	isInGrace := time.Since(l.began) < l.node.cfg.Timeouts.Grace
 	// Collect the inputs of groupChanges. Shape is a counter that changes when the groups report new values
 	// for the catalog. The messages are compared as pointers.

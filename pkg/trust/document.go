@@ -69,17 +69,25 @@ func OpenDocument(rootKeys []ed25519.PublicKey, data []byte) (*Document, error) 
 		return nil, fmt.Errorf("the list of signing keys has version %d and %d keys", doc.Version, len(doc.Keys))
 	}
 
-	isSignedBy := func(rootKey ed25519.PublicKey) bool {
-		return slices.ContainsFunc(envelope.Signatures, func(s dsse.Signature) bool {
-			sig, err := base64.StdEncoding.DecodeString(s.Sig)
-			return err == nil && ed25519.Verify(rootKey, dsse.PAE(documentType, payload), sig)
-		})
-	}
-	if len(rootKeys) > 0 && !slices.ContainsFunc(rootKeys, isSignedBy) {
+	if len(rootKeys) > 0 && !isSignedByAny(rootKeys, payload, envelope.Signatures) {
 		return nil, fmt.Errorf("the list of signing keys, version %d, is not signed by the root key in trust.root: %w",
 			doc.Version, ErrForged)
 	}
 	return doc, nil
+}
+
+// isSignedByAny reports whether one of the signatures of a Document's payload was made with one of rootKeys.
+func isSignedByAny(rootKeys []ed25519.PublicKey, payload []byte, signatures []dsse.Signature) bool {
+	message := dsse.PAE(documentType, payload) // DSSE signs the payload together with its type
+	for _, rootKey := range rootKeys {
+		for _, s := range signatures {
+			sig, err := base64.StdEncoding.DecodeString(s.Sig)
+			if err == nil && ed25519.Verify(rootKey, message, sig) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // signEnvelope encodes v as JSON, signs it, and returns the DSSE envelope.

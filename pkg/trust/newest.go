@@ -94,14 +94,18 @@ func (d *Document) OpenNewest(data []byte, now time.Time) (*Newest, error) {
 	}
 
 	// One valid signature is enough. If there is none, report the error of the last one.
+	var lastErr error
 	for _, s := range envelope.Signatures {
-		var sig []byte
-		if sig, err = base64.StdEncoding.DecodeString(s.Sig); err == nil {
-			err = d.verify(newestType, payload, s.KeyID, sig, now)
+		sig, err := base64.StdEncoding.DecodeString(s.Sig)
+		if err != nil {
+			lastErr = err
+			continue
 		}
-		if err == nil {
-			return newest, nil
+		if err := d.verify(newestType, payload, s.KeyID, sig, now); err != nil {
+			lastErr = err
+			continue
 		}
+		return newest, nil
 	}
-	return nil, fmt.Errorf("the newest revision: %w", err)
+	return nil, fmt.Errorf("the newest revision: %w", lastErr)
 }

@@ -81,7 +81,9 @@ func (d *Document) VerifyRecord(rec *catalogv1.Record, group string, now time.Ti
 	// Check each release against its signed hashes. The index i is safe: the verified payload contains the
 	// lengths of both rec.Releases and sig.Released, and SignRecord makes them equal.
 	for i, release := range rec.GetReleases() {
-		if slices.Contains(release.GetGroups(), group) != containsGroupHash(sig.Released[i], group) {
+		isListed := slices.Contains(release.GetGroups(), group)
+		wasListedByHeadquarters := containsGroupHash(sig.Released[i], group)
+		if isListed != wasListedByHeadquarters {
 			return fmt.Errorf("%w: release %d of %d names other groups", ErrForged, i+1, len(rec.Releases))
 		}
 	}
@@ -97,8 +99,9 @@ func groupHash(group string) []byte {
 // containsGroupHash reports whether hashes, a concatenation of results of groupHash, contains the hash of
 // group.
 func containsGroupHash(hashes []byte, group string) bool {
-	for want := groupHash(group); len(hashes) >= groupHashSize; hashes = hashes[groupHashSize:] {
-		if bytes.Equal(hashes[:groupHashSize], want) {
+	want := groupHash(group)
+	for hash := range slices.Chunk(hashes, groupHashSize) {
+		if bytes.Equal(hash, want) {
 			return true
 		}
 	}

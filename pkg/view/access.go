@@ -104,31 +104,7 @@ func AccessOf(access *catalogv1.Access) Access {
 // Text lists the bindings, the grants, the people with several names, and the revoked certificates.
 func (d Access) Text(style Style) string {
 	var out strings.Builder
-	listOrAll := func(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
-	namesAnybody := func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }
-
-	switch {
-	case len(d.Bindings) == 0 && len(d.Grants) > 0:
-		out.WriteString("No bindings: everybody with a user certificate may operate, publish and approve.\n")
-	case len(d.Bindings) == 0:
-		out.WriteString("No bindings: everybody with a user certificate may do everything.\n")
-	case !slices.ContainsFunc(d.Bindings, namesAnybody):
-		out.WriteString("You have no role. An administrator of the fabric can give you one with: fanoutctl apply -f FILE\n")
-	default:
-		rows := make([][]cell, 0, len(d.Bindings))
-		for _, b := range d.Bindings {
-			people := append([]string{}, b.Users...)
-			for _, t := range b.Teams {
-				people = append(people, "team "+t)
-			}
-			appliesTo := listOrAll(b.Groups)
-			if len(b.Repositories) > 0 {
-				appliesTo = listOrAll(b.Repositories)
-			}
-			rows = append(rows, []cell{plain(b.Role), plain(strings.Join(people, ", ")), appliesTo})
-		}
-		out.WriteString(table(style, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows))
-	}
+	out.WriteString(d.bindingsText(style))
 
 	if len(d.Grants) > 0 {
 		rows := make([][]cell, 0, len(d.Grants))
@@ -156,6 +132,38 @@ func (d Access) Text(style Style) string {
 
 	return out.String()
 }
+
+// bindingsText returns the table of the bindings, or a sentence if there is nothing to list.
+func (d Access) bindingsText(style Style) string {
+	// The agent hides the names of other people from a caller who may not see them. So if no name is left, the
+	// caller has no role.
+	namesAnybody := func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }
+	switch {
+	case len(d.Bindings) == 0 && len(d.Grants) > 0:
+		return "No bindings: everybody with a user certificate may operate, publish and approve.\n"
+	case len(d.Bindings) == 0:
+		return "No bindings: everybody with a user certificate may do everything.\n"
+	case !slices.ContainsFunc(d.Bindings, namesAnybody):
+		return "You have no role. An administrator of the fabric can give you one with: fanoutctl apply -f FILE\n"
+	}
+
+	rows := make([][]cell, 0, len(d.Bindings))
+	for _, b := range d.Bindings {
+		people := slices.Clone(b.Users)
+		for _, t := range b.Teams {
+			people = append(people, "team "+t)
+		}
+		appliesTo := listOrAll(b.Groups)
+		if len(b.Repositories) > 0 {
+			appliesTo = listOrAll(b.Repositories)
+		}
+		rows = append(rows, []cell{plain(b.Role), plain(strings.Join(people, ", ")), appliesTo})
+	}
+	return table(style, []string{"ROLE", "USERS", "GROUPS OR REPOSITORIES"}, rows)
+}
+
+// listOrAll returns a cell that lists items, or says "all" if there are none.
+func listOrAll(items []string) cell { return plain(cmp.Or(strings.Join(items, ", "), "all")) }
 
 // Permission is the document of `access can`. It reports whether a user may run a command.
 type Permission struct {

@@ -80,40 +80,58 @@ func (d Budgets) Text(style Style) string {
 
 	var rows [][]cell
 	for _, b := range d.Budgets {
-		selectors := slices.Clone(b.Groups)
-		for _, key := range slices.Sorted(maps.Keys(b.MatchLabels)) {
-			selectors = append(selectors, key+"="+b.MatchLabels[key])
-		}
-		urgent := "limited"
-		if b.UrgentExceeds {
-			urgent = "exceeds"
-		}
-
-		// These values belong to the budget as a whole, so only its first row displays them.
-		name := b.Name
-		lastCells := []cell{plain(b.Timezone), plain(urgent), plain(strings.Join(selectors, ", "))}
-		for i, p := range slices.Concat(b.Link, b.Children) {
-			schedule := "link"
-			if i >= len(b.Link) {
-				schedule = "children"
-			}
-			row := []cell{
-				plain(name),
-				plain(schedule),
-				plain(strings.Join(p.Days, ",")),
-				plain(p.From + "-" + p.To),
-				plain(p.Rate),
-			}
-			rows = append(rows, append(row, lastCells...))
-
-			// Leave these cells empty in the budget's further rows. append has copied them into the first.
-			name = ""
-			clear(lastCells)
-		}
+		rows = append(rows, b.rows()...)
 	}
-
 	return table(style, []string{"BUDGET", "LIMITS", "DAYS", "TIME", "RATE", "TIME ZONE", "URGENT", "GROUPS"}, rows) +
 		"\nThe first matching budget applies, and its first matching period; other times have no limit.\n"
+}
+
+// rows returns a row for each period of the budget. Only the first row has the values that belong to the budget
+// as a whole.
+func (b namedBudget) rows() [][]cell {
+	var periods [][]cell
+	for _, p := range b.Link {
+		periods = append(periods, p.cells("link"))
+	}
+	for _, p := range b.Children {
+		periods = append(periods, p.cells("children"))
+	}
+
+	var rows [][]cell
+	for i, period := range periods {
+		var name, timezone, urgent, groups string
+		if i == 0 {
+			name = b.Name
+			timezone = b.Timezone
+			urgent = b.urgentText()
+			groups = b.groupsText()
+		}
+		rows = append(rows, slices.Concat(
+			[]cell{plain(name)}, period, []cell{plain(timezone), plain(urgent), plain(groups)}))
+	}
+	return rows
+}
+
+// cells returns the columns LIMITS to RATE for a period of a schedule.
+func (p budgetPeriod) cells(schedule string) []cell {
+	return []cell{plain(schedule), plain(strings.Join(p.Days, ",")), plain(p.From + "-" + p.To), plain(p.Rate)}
+}
+
+// urgentText says how the budget treats urgent images.
+func (b namedBudget) urgentText() string {
+	if b.UrgentExceeds {
+		return "exceeds"
+	}
+	return "limited"
+}
+
+// groupsText lists the paths and the labels by which the budget selects groups.
+func (b namedBudget) groupsText() string {
+	selectors := slices.Clone(b.Groups)
+	for _, key := range slices.Sorted(maps.Keys(b.MatchLabels)) {
+		selectors = append(selectors, key+"="+b.MatchLabels[key])
+	}
+	return strings.Join(selectors, ", ")
 }
 
 // BudgetOverride is the document of `budget override`. An override replaces the budget of a group's link for a

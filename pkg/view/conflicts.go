@@ -106,46 +106,47 @@ func (c Conflicts) Text(style Style) string {
 	}
 
 	head := []string{"REF", "WHAT", "DIGEST", "SITE", "PUSHED", "BY"}
-	withVersions := slices.ContainsFunc(c.Conflicts, Conflict.hasVersion)
+	withVersions := slices.ContainsFunc(c.Conflicts, func(x Conflict) bool { return x.hasVersion() })
 	if withVersions {
 		head = append(head, "VERSION")
 	}
 
 	var rows [][]cell
-	addRow := func(ref, what string, p Push) {
-		cells := []cell{
-			plain(ref),
-			plain(what),
-			plain(cmp.Or(p.Digest, "(deleted)")),
-			plain(p.Site),
-			plain(timeText(p.PushedAt)),
-			plain(p.author()),
-		}
-		if withVersions {
-			cells = append(cells, plain(p.Version))
-		}
-		rows = append(rows, cells)
-	}
-
 	for i, conflict := range c.Conflicts {
-		addRow(conflict.Ref, "lost", conflict.Loser)
+		rows = append(rows, conflict.Loser.row(conflict.Ref, "lost", withVersions))
 
+		// A winner is displayed only once, after the last push that lost to it.
 		isLastOfRef := i+1 == len(c.Conflicts) || c.Conflicts[i+1].Ref != conflict.Ref
-		nextHasSameWinner := !isLastOfRef && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest
-		winnerIsCurrent := conflict.Winner.Digest == conflict.Now.Digest
-		switch {
-		case nextHasSameWinner: // A winner is displayed only once, after the last push that lost to it.
-		case winnerIsCurrent:
-			addRow(conflict.Ref, "won, current", conflict.Winner)
-		default:
-			addRow(conflict.Ref, "won", conflict.Winner)
+		if !isLastOfRef && c.Conflicts[i+1].Winner.Digest == conflict.Winner.Digest {
+			continue
 		}
+		if conflict.Winner.Digest == conflict.Now.Digest {
+			rows = append(rows, conflict.Winner.row(conflict.Ref, "won, current", withVersions))
+			continue
+		}
+		rows = append(rows, conflict.Winner.row(conflict.Ref, "won", withVersions))
 
-		// The revision 0 means that the current push is not known.
-		if isLastOfRef && !winnerIsCurrent && conflict.Now.Revision > 0 {
-			addRow(conflict.Ref, "current", conflict.Now)
+		knowsCurrent := conflict.Now.Revision > 0
+		if isLastOfRef && knowsCurrent {
+			rows = append(rows, conflict.Now.row(conflict.Ref, "current", withVersions))
 		}
 	}
 
 	return table(style, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
+}
+
+// row returns the row of a push in the table of conflicts. what says how the push has fared.
+func (p Push) row(ref, what string, withVersion bool) []cell {
+	cells := []cell{
+		plain(ref),
+		plain(what),
+		plain(cmp.Or(p.Digest, "(deleted)")),
+		plain(p.Site),
+		plain(timeText(p.PushedAt)),
+		plain(p.author()),
+	}
+	if withVersion {
+		cells = append(cells, plain(p.Version))
+	}
+	return cells
 }
