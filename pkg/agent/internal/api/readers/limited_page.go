@@ -16,8 +16,7 @@ import (
 )
 
 // limitedPage answers the web page's queries for a person who may view only some groups. It wraps admin.Page,
-// and either removes the other groups from an answer or refuses the query. If the person may view this agent's
-// own group, an empty answer is passed on as it is.
+// and either removes the other groups from an answer or refuses the query.
 type limitedPage struct {
 	admin.Page
 	readers *Readers
@@ -27,7 +26,7 @@ type limitedPage struct {
 }
 
 func (p limitedPage) mayView(group string) bool {
-	return catalog.MatchPatterns(p.groupPatterns, nil, group)
+	return catalog.MatchPatterns(p.groupPatterns, nil /* exclude */, group)
 }
 
 // checkGroup returns an error with the code PermissionDenied if the person may not view a group.
@@ -48,6 +47,11 @@ func (p limitedPage) checkGroup(group string) error {
 // cover this group and all groups below it.
 func (p limitedPage) checkSubtree() error { return p.checkGroup(p.readers.conf.Group) }
 
+// checkEmptyAnswer decides about an answer in which nothing is left after the other groups were removed. A person
+// who may view this agent's group gets that answer. Anybody else is refused, because the answer may be empty only
+// for lack of a role.
+func (p limitedPage) checkEmptyAnswer() error { return p.checkSubtree() }
+
 // checkSite returns an error if the person may not view the group of a site. An empty site means this agent.
 func (p limitedPage) checkSite(site string) error {
 	if site == "" || site == p.readers.conf.Site {
@@ -65,8 +69,10 @@ func (p limitedPage) checkSite(site string) error {
 func (p limitedPage) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
 	return p.Page.Tree(ctx, req, func(r *adminv1.TreeResponse) error {
 		visible := limitToRegion(p, r)
-		if err := p.checkSubtree(); err != nil && len(visible.GetGroups()) == 0 {
-			return err
+		if len(visible.GetGroups()) == 0 {
+			if err := p.checkEmptyAnswer(); err != nil {
+				return err
+			}
 		}
 		return send(visible)
 	})
@@ -76,11 +82,13 @@ func (p limitedPage) Tree(ctx context.Context, req *adminv1.TreeRequest, send fu
 // site in the answer.
 func (p limitedPage) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
 	return p.Page.Where(ctx, req, func(r *adminv1.WhereResponse) error {
-		r = limitToRegion(p, r)
-		if err := p.checkSubtree(); err != nil && len(r.GetSites()) == 0 {
-			return err
+		visible := limitToRegion(p, r)
+		if len(visible.GetSites()) == 0 {
+			if err := p.checkEmptyAnswer(); err != nil {
+				return err
+			}
 		}
-		return send(r)
+		return send(visible)
 	})
 }
 
@@ -109,10 +117,10 @@ func (p limitedPage) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1
 func (p limitedPage) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
 	return p.Page.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
 		visible := limitToRegion(p, r)
-		err := p.checkSubtree()
-		isRequestedHidden := req.GetId() != "" && len(visible.GetRollouts()) == 0
-		if err != nil && isRequestedHidden {
-			return err
+		if req.GetId() != "" && len(visible.GetRollouts()) == 0 {
+			if err := p.checkEmptyAnswer(); err != nil {
+				return err
+			}
 		}
 		return send(visible)
 	})
@@ -163,8 +171,10 @@ func (p limitedPage) Deletions(ctx context.Context) (*adminv1.DeletionsResponse,
 // Links returns the links of the groups that the person may view, and refuses a query for any other group. If
 // no link remains, the query succeeds only for a person who may view this agent's group.
 func (p limitedPage) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
-	if group := req.GetGroup(); group != "" && !p.mayView(group) {
-		return nil, p.checkGroup(group)
+	if group := req.GetGroup(); group != "" {
+		if err := p.checkGroup(group); err != nil {
+			return nil, err
+		}
 	}
 
 	r, err := p.Page.Links(ctx, req)
@@ -172,11 +182,11 @@ func (p limitedPage) Links(ctx context.Context, req *adminv1.LinksRequest) (*adm
 		return nil, err
 	}
 
-	r = limitToRegion(p, r)
-	if len(r.GetLinks()) == 0 {
-		return r, p.checkSubtree()
+	visible := limitToRegion(p, r)
+	if len(visible.GetLinks()) == 0 {
+		return visible, p.checkEmptyAnswer()
 	}
-	return r, nil
+	return visible, nil
 }
 
 // limitToRegion returns a copy of an answer that contains only what the person may view.

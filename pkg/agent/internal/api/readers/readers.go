@@ -96,22 +96,15 @@ func (s *session) currentPerson(ctx context.Context, provider *login.Provider, n
 
 	// After a failed attempt, wait for renewTimeout before asking the issuer again.
 	if now.Sub(s.lastFailure) > renewTimeout {
-		// A refresh token can be used only once, so the renewal must finish even if the browser cancels its
-		// request.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
-		defer cancel()
-
-		tokens, person, err := provider.Refresh(ctx, s.refreshToken)
-		switch {
+		switch err := s.renewLocked(ctx, provider); {
 		case err == nil:
-			s.person = person
-			s.refreshToken = tokens.Refresh
 			return s.person
-		case !errors.Is(err, login.ErrUnavailable):
+		case errors.Is(err, login.ErrUnavailable):
+			s.lastFailure = now
+		default: // The issuer has refused.
 			s.person = nil
 			return nil
 		}
-		s.lastFailure = now
 	}
 
 	// The issuer is unavailable, so the expired token stays valid for a while.
@@ -119,6 +112,21 @@ func (s *session) currentPerson(ctx context.Context, provider *login.Provider, n
 		return nil
 	}
 	return s.person
+}
+
+// renewLocked asks the issuer for a new token, and stores it in the session. The caller must hold s.mu.
+func (s *session) renewLocked(ctx context.Context, provider *login.Provider) error {
+	// A refresh token can be used only once, so the renewal must finish even if the browser cancels its request.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
+	defer cancel()
+
+	tokens, person, err := provider.Refresh(ctx, s.refreshToken)
+	if err != nil {
+		return err
+	}
+	s.person = person
+	s.refreshToken = tokens.Refresh
+	return nil
 }
 
 // Routes returns the handlers for logging in and out, keyed by their pattern for an http.ServeMux.
@@ -273,9 +281,9 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 // everything.
 func (rs *Readers) viewableGroups(person access.Person) (groups []string, viewsAll bool) {
 	groups, viewsAll = access.Views(rs.guard.Tables.Access(), person)
-	if rs.guard.Ready != nil && rs.guard.Ready() != nil {
-		// Ready has returned an error. The roles are not known yet, so the person may view nothing.
-		return nil, false
+	areRolesKnown := rs.guard.Ready == nil || rs.guard.Ready() == nil
+	if !areRolesKnown {
+		return nil, false // Until the roles are known, nobody may view anything.
 	}
 	return groups, viewsAll
 }

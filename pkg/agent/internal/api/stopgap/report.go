@@ -38,15 +38,15 @@ type Reporter struct {
 	Parents func() []string
 }
 
-// Run checks for a condition and reports it, until ctx ends. Failed reports are retried with exponential
-// backoff.
+// Run checks for a condition and reports it, until ctx ends. A report that has failed, or that may be overwritten,
+// is repeated with exponential backoff.
 func (r *Reporter) Run(ctx context.Context) {
 	var lastReport time.Time
 	var pause time.Duration // the time from lastReport to the next report
 	for wait.Sleep(ctx, pollInterval) {
 		condition, members := r.Condition()
 		if condition == nil {
-			pause = 0
+			pause = 0 // The next condition is reported at once.
 			continue
 		}
 		if time.Since(lastReport) < pause {
@@ -58,7 +58,8 @@ func (r *Reporter) Run(ctx context.Context) {
 		if isLasting {
 			pause = maxReportPause
 		} else {
-			pause = min(max(2*pause, pollInterval), maxReportPause)
+			pause = max(2*pause, pollInterval)
+			pause = min(pause, maxReportPause)
 		}
 	}
 }
@@ -74,8 +75,9 @@ func (r *Reporter) reportToMemberOrParent(
 	if r.reportToFirst(ctx, condition, members) {
 		return true
 	}
-	reported := r.reportToFirst(ctx, condition, r.Parents())
-	return reported && len(members) == 0
+	isAcceptedByParent := r.reportToFirst(ctx, condition, r.Parents())
+	isSoleMember := len(members) == 0
+	return isAcceptedByParent && isSoleMember
 }
 
 // reportToFirst sends the report to the agents at addrs, until one of them has accepted it.

@@ -44,6 +44,7 @@ func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	case errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
 		condition = causes.RaftLogDamaged(cfg.Site)
 	default:
+		// The general table of causes covers all other errors. It needs no state of the agent.
 		explainer := &causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}
 		return explainer.ExplainWithError(err)
 	}
@@ -82,27 +83,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 	}
 	serving.Go(func() { _ = httpServer.Serve(web) })
 
-	refuse := func() error {
-		code := codes.Unavailable
-		switch causes.Exact(s.Condition()) {
-		case cause.LogDamaged, cause.NewerData, cause.StateDiffers: // a retry can't fix it
-			code = codes.FailedPrecondition
-		}
-		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())
-	}
-
-	grpcServer := grpc.NewServer(
-		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return refuse() }),
-		grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
-			return nil, refuse()
-		}),
-		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-			if info.FullMethod != adminv1.AdminService_Doctor_FullMethodName {
-				return refuse()
-			}
-			return next(srv, ss)
-		}))
-	adminv1.RegisterAdminServiceServer(grpcServer, s)
+	grpcServer := s.newGRPCServer()
 	if socket != nil {
 		serving.Go(func() { _ = grpcServer.Serve(socket) })
 	}
@@ -112,6 +93,37 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 		grpcServer.Stop()
 		serving.Wait()
 	}
+}
+
+// newGRPCServer returns a server that answers Doctor, which is a streaming call, and refuses all other calls.
+func (s *Server) newGRPCServer() *grpc.Server {
+	refuseUnknown := func(any, grpc.ServerStream) error { return s.refusal() }
+	refuseUnary := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+		return nil, s.refusal()
+	}
+	allowOnlyDoctor := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+		if info.FullMethod != adminv1.AdminService_Doctor_FullMethodName {
+			return s.refusal()
+		}
+		return next(srv, ss)
+	}
+
+	server := grpc.NewServer(
+		grpc.UnknownServiceHandler(refuseUnknown),
+		grpc.UnaryInterceptor(refuseUnary),
+		grpc.StreamInterceptor(allowOnlyDoctor))
+	adminv1.RegisterAdminServiceServer(server, s)
+	return server
+}
+
+// refusal returns the error with which gRPC calls are refused.
+func (s *Server) refusal() error {
+	code := codes.Unavailable
+	switch causes.Exact(s.Condition()) {
+	case cause.LogDamaged, cause.NewerData, cause.StateDiffers: // A retry can't fix these.
+		code = codes.FailedPrecondition
+	}
+	return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())
 }
 
 // ServeHTTP implements http.Handler. /healthz succeeds, because a restart would not help. All other requests,

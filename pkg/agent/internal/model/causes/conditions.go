@@ -57,45 +57,52 @@ func StateDiffers(site string) *treev1.Trouble {
 			"stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", site))
 }
 
-// Clock explains that a site does not trust its clock. There are three cases:
-//
-//   - doubt.Blamed: the clock of the site doubt.RefutedBy differs, and this site's clock is the wrong one.
-//   - Only doubt.RefutedBy is set: the two clocks differ, and either may be wrong.
-//   - Neither: the clock differs from the last time that this site knew, and no other agent has confirmed it.
+// Clock explains that a site does not trust its clock.
 func Clock(site string, doubt *clock.Doubt) *treev1.Trouble {
+	// If another site's clock differs, that is the offset to report. Otherwise it is the offset from the last time
+	// that this site knew.
+	otherSite := doubt.RefutedBy
 	offset := doubt.Offset
-	if doubt.RefutedBy != "" {
+	if otherSite != "" {
 		offset = doubt.Difference
 	}
 
-	// Round the offset to minutes, or to days if it is large.
+	switch {
+	case doubt.Blamed: // Of the two clocks, this site's is the wrong one.
+		return New(cause.Clock,
+			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
+				site, formatSignedOffset(offset), otherSite),
+			sentence.New("fix-clock-wrong", "synchronise the clock of %s with NTP; if it is right, run fanoutctl clock "+
+				"accept there, and check that of %s", site, otherSite))
+	case otherSite != "":
+		return New(cause.Clock,
+			sentence.New("clocks-differ", "the clocks of %s and %s differ by %s, and either may be wrong",
+				site, otherSite, formatOffset(offset)),
+			sentence.New("fix-clocks-differ", "check the date at %s and at %s: synchronise the wrong clock with NTP, and "+
+				"then run fanoutctl clock accept there", site, otherSite))
+	default:
+		return New(cause.Clock,
+			sentence.New("clock-unconfirmed", "the clock of %s differs by %s from the last time that it knew, and no other "+
+				"agent has confirmed it", site, formatSignedOffset(offset)),
+			sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
+				"accept there if it is right", site))
+	}
+}
+
+// formatOffset returns the size of a clock's offset, rounded to minutes, or to days if it is large.
+func formatOffset(offset time.Duration) string {
 	const day = 24 * time.Hour
 	amount := offset.Abs().Round(time.Minute)
 	if amount > 3*day {
 		amount = amount.Round(day)
 	}
-	sign := "+"
-	if offset < 0 {
-		sign = "-"
-	}
+	return wording.Days(amount)
+}
 
-	if doubt.Blamed {
-		return New(cause.Clock,
-			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
-				site, sign+wording.Days(amount), doubt.RefutedBy),
-			sentence.New("fix-clock-wrong", "synchronise the clock of %s with NTP; if it is right, run fanoutctl clock "+
-				"accept there, and check that of %s", site, doubt.RefutedBy))
+// formatSignedOffset is like formatOffset, but includes the sign.
+func formatSignedOffset(offset time.Duration) string {
+	if offset < 0 {
+		return "-" + formatOffset(offset)
 	}
-	if doubt.RefutedBy != "" {
-		return New(cause.Clock,
-			sentence.New("clocks-differ", "the clocks of %s and %s differ by %s, and either may be wrong",
-				site, doubt.RefutedBy, wording.Days(amount)),
-			sentence.New("fix-clocks-differ", "check the date at %s and at %s: synchronise the wrong clock with NTP, and "+
-				"then run fanoutctl clock accept there", site, doubt.RefutedBy))
-	}
-	return New(cause.Clock,
-		sentence.New("clock-unconfirmed", "the clock of %s differs by %s from the last time that it knew, and no other "+
-			"agent has confirmed it", site, sign+wording.Days(amount)),
-		sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
-			"accept there if it is right", site))
+	return "+" + formatOffset(offset)
 }

@@ -99,21 +99,6 @@ type LeftOutError struct {
 // IsEmpty reports whether no referrer is left out.
 func (e *LeftOutError) IsEmpty() bool { return len(e.Reasons) == 0 && e.Surplus == 0 }
 
-// unwrapListingFailure returns the error that should be explained in place of err. Referrers may be left out
-// only because the registry was unavailable or denied access. Nothing is wrong with the referrers then, so the
-// result is the registry's error. In all other cases it is err.
-func unwrapListingFailure(err error) error {
-	var leftOut *LeftOutError
-	if errors.As(err, &leftOut) {
-		for _, reason := range leftOut.Reasons {
-			if errors.Is(reason, registry.ErrUnavailable) || isAccessDenied(reason) {
-				return reason
-			}
-		}
-	}
-	return err
-}
-
 func (e *LeftOutError) Error() string {
 	const maxReasons = 3
 	var parts []string
@@ -129,6 +114,23 @@ func (e *LeftOutError) Error() string {
 		parts = append(parts, fmt.Sprintf("%s beyond the %d that an image can have", surplus, catalog.MaxReferrers))
 	}
 	return "left out: " + strings.Join(parts, "; ")
+}
+
+// unwrapListingFailure returns the error that should be explained in place of err. Referrers may be left out
+// only because the registry was unavailable or denied access. Nothing is wrong with the referrers then, so the
+// result is the registry's error. In all other cases it is err.
+func unwrapListingFailure(err error) error {
+	leftOut, ok := errors.AsType[*LeftOutError](err)
+	if !ok {
+		return err
+	}
+
+	for _, reason := range leftOut.Reasons {
+		if errors.Is(reason, registry.ErrUnavailable) || isAccessDenied(reason) {
+			return reason
+		}
+	}
+	return err
 }
 
 // SizeError means that a manifest declares a wrong size for a layer or a config. The manifest is wrong and not
@@ -177,7 +179,8 @@ func (e *DamagedError) Error() string {
 }
 func (e *DamagedError) Unwrap() error { return e.Err }
 
-// BlobFile returns the relative path at which the distribution registry and Harbor store a blob.
+// BlobFile returns the relative path at which the distribution registry and Harbor store a blob. The fix for a
+// DamagedError names that file, so that a person can remove it.
 func BlobFile(digest string) string {
 	algorithm, hex, _ := strings.Cut(digest, ":")
 	return fmt.Sprintf("blobs/%s/%.2s/%s/data", algorithm, hex, hex)
@@ -230,7 +233,8 @@ var ErrDeliveryInterrupted = errors.New("the delivery was interrupted")
 // RefusedError means that a rule of this site's registry refuses pulls of the wanted image of Ref.
 type RefusedError struct {
 	Ref catalog.Ref
-	// Waits means that nothing has failed: either the tag has not been moved to the image, or a scan is running.
+	// Waits means that the refusal is no failure. That is so if the tag stays on its old image for now, or if the
+	// registry is still scanning the new one.
 	Waits bool
 	// NextDigest is the digest of the refused image. It is set only if the tag has not been moved to that image.
 	NextDigest string
