@@ -61,7 +61,7 @@ type Explainer struct {
 // is the zero value, the texts name the repository from the registry's error.
 func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	// If the tag waits for a signature, explain the error of that signature.
-	if signature := new(SignatureError); errors.As(err, &signature) {
+	if signature, ok := errors.AsType[*SignatureError](err); ok {
 		explanation := x.Explain(signature.Ref, signature.Err)
 		summary := SignatureMissing(signature.Ref.Tag, Summary(explanation))
 		explanation.Summary, explanation.SummarySentence = sentence.Fields(summary)
@@ -74,38 +74,40 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	err = x.markConnectedSources(err)
 	errCause := causeOf(err)
 
-	// Choose the ref that the texts name.
-	var registryErr *registry.Error
-	if errors.As(err, &registryErr) && ref == (catalog.Ref{}) {
-		ref.Repository = registryErr.Repository
-	}
-	refused := new(RefusedError)
-	if errors.As(err, &refused) {
-		ref = refused.Ref // this may be another one of the tags that move together
-	}
-	if errors.As(err, new(*PrivateError)) {
-		ref = catalog.Ref{Repository: registry.HeldRepository}
-	}
-
-	vals := x.placeholders(ref)
+	subject := refToName(ref, err)
+	vals := x.placeholders(subject)
 	x.addDetails(vals, errCause, err)
-	var tagStays *sentence.Sentence
+
 	// If the tag was not moved to the image that the registry refuses to serve, name that image by its digest.
-	// refused is an empty RefusedError if err has none.
-	if refused.NextDigest != "" {
-		vals["{ref}"] = ref.Repository + "@" + digests.Short(refused.NextDigest)
-		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
+	var tagStays *sentence.Sentence
+	if refused, ok := errors.AsType[*RefusedError](err); ok && refused.NextDigest != "" {
+		vals["{ref}"] = subject.Repository + "@" + digests.Short(refused.NextDigest)
+		tagStays = sentence.New("tag-stays", "the tag %s stays as it is", subject)
 	}
 
 	summary := sentence.Join(errCause.summaryTemplate().fill(vals), tagStays)
 	fix := x.fixOf(errCause, err).fill(vals)
 	explanation := New(errCause.Name, summary, fix)
-	if registryErr != nil {
+	if registryErr, ok := errors.AsType[*registry.Error](err); ok {
 		explanation.Status = uint32(registryErr.Status)
 		explanation.Code = registryErr.Code
 		explanation.Message = registryErr.Message
 	}
 	return explanation
+}
+
+// refToName returns the ref that the explanation of err names. That is usually ref, for which the error occurred.
+func refToName(ref catalog.Ref, err error) catalog.Ref {
+	if hasType[*PrivateError](err) {
+		return catalog.Ref{Repository: registry.HeldRepository} // The registry refuses fanout's own repository.
+	}
+	if refused, ok := errors.AsType[*RefusedError](err); ok {
+		return refused.Ref // This may be another one of the tags that move together.
+	}
+	if registryErr, ok := errors.AsType[*registry.Error](err); ok && ref == (catalog.Ref{}) {
+		return catalog.Ref{Repository: registryErr.Repository}
+	}
+	return ref
 }
 
 // ExplainWithError is like Explain without a ref, but also stores the text of the error in the explanation. It
@@ -143,7 +145,7 @@ func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error)
 	if err == nil || ctx.Err() != nil || errors.As(err, &statusErr) {
 		return err
 	}
-	if refusal := new(catalog.Refusal); errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*catalog.Refusal](err); ok {
 		// The message of the refusal already contains the reason and the fix.
 		return status.Error(codes.FailedPrecondition, refusal.Message)
 	}
@@ -184,7 +186,8 @@ func (x *Explainer) markConnectedSources(err error) error {
 	connected := roster.Members
 	// Count the parents as connected only while the group is attached. Otherwise Parents lists only the last
 	// known peers.
-	if roster.Parent != "" {
+	isAttached := roster.Parent != ""
+	if isAttached {
 		connected = slices.Concat(connected, roster.Parents)
 	}
 
@@ -257,63 +260,47 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 // addDetails adds to vals the values of the placeholders that depend on the error. c is the cause of err.
 //
 // The placeholders {figures} and {said} are details, which appear in parentheses at the end of a summary.
-// {said} quotes the error. The order of the checks matters: if the chain has several errors that set the same
-// placeholder, the later check wins.
+// {said} quotes the error.
 func (x *Explainer) addDetails(vals values, c Cause, err error) {
-	var (
-		taken      *naming.TakenError
-		size       *SizeError
-		incomplete *IncompleteError
-		tokens     *registry.TokenServiceError
-		full       *DiskFullError
-		redirect   *registry.RedirectError
-	)
+	x.addRegistryDetails(vals, err)
+	addSourceDetails(vals, err)
+	x.addFigures(vals, c, err)
 
+	if strings.Contains(c.summary, "{said}") {
+		vals["{said}"] = quoteError(err)
+	} else if c.Name == "content-invalid" && vals["{figures}"] == nil {
+		vals["{figures}"] = quoteError(err) // Nothing more specific is known about what is invalid.
+	}
+}
+
+// addRegistryDetails adds the placeholders that name the part of the registry which err concerns.
+func (x *Explainer) addRegistryDetails(vals values, err error) {
 	// If the registry has redirected the request, the error concerns the target of the redirect.
-	if errors.As(err, &redirect) {
+	if redirect, ok := errors.AsType[*registry.RedirectError](err); ok {
 		vals["{certified}"] = sentence.New("redirect-target", "%s, to which the registry redirects,", redirect.Host)
 		vals["{registry}"] = redirect.Host
-		if errors.Is(err, registry.ErrStorage) {
-			vals["{figures}"] = sentence.Quote(redirect.Err.Error())
-		}
 	}
-
-	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
-		vals["{figures}"] = quoteError(private.Err)
-	}
-
-	if figures := x.quotaFigures(err); figures != nil {
-		vals["{figures}"] = figures
-	}
-
-	if errors.As(err, &size) {
-		vals["{figures}"] = sentence.Quote(size.What())
-	}
-	if errors.As(err, &incomplete) {
-		vals["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.MissingPart))
-	}
-	if damaged := new(DamagedError); errors.As(err, &damaged) {
-		vals["{figures}"] = damageFigures(damaged)
+	if damaged, ok := errors.AsType[*DamagedError](err); ok {
 		vals["{file}"] = BlobFile(damaged.Blob)
 	}
-
-	if errors.As(err, &taken) {
+	if taken, ok := errors.AsType[*naming.TakenError](err); ok {
 		vals["{owner}"] = taken.Owner
 		vals["{there}"] = taken.Name
 	}
-	if errors.As(err, &tokens) {
+	if tokens, ok := errors.AsType[*registry.TokenServiceError](err); ok {
 		vals["{tokenService}"] = tokens.Service
 	}
-
-	if errors.As(err, &full) {
+	if full, ok := errors.AsType[*DiskFullError](err); ok {
 		vals["{storage}"] = sentence.New("disk-left", "%s, which has %s left",
 			x.Config.Registry.Data, phrase.Bytes(full.FreeBytes))
 	}
 	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
 		vals["{lacks}"] = phrase.Bytes(noRoom.MissingBytes)
 	}
+}
 
-	// These placeholders name the sites from which the content should have come.
+// addSourceDetails adds the placeholders that name the sites from which the content should have come.
+func addSourceDetails(vals values, err error) {
 	if older := transfer.OlderVersionOf(err); older != nil {
 		vals["{older}"] = older.Site
 		vals["{kind}"] = sentence.Quote(older.What)
@@ -325,13 +312,35 @@ func (x *Explainer) addDetails(vals values, c Cause, err error) {
 		vals["{failing}"] = strings.Join(sites, ", ")
 	}
 	if site := badSource(err); site != "" {
-		vals["{source}"] = " " + site
+		vals["{source}"] = " " + site // The text has no space before the placeholder, which may stay empty.
 	}
+}
 
-	if strings.Contains(c.summary, "{said}") {
-		vals["{said}"] = quoteError(err)
-	} else if c.Name == "content-invalid" && vals["{figures}"] == nil {
-		vals["{figures}"] = quoteError(err)
+// addFigures adds the placeholder {figures}. If several errors in the chain have figures, the first match below
+// wins.
+func (x *Explainer) addFigures(vals values, c Cause, err error) {
+	if damaged, ok := errors.AsType[*DamagedError](err); ok {
+		vals["{figures}"] = damageFigures(damaged)
+		return
+	}
+	if incomplete, ok := errors.AsType[*IncompleteError](err); ok {
+		vals["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.MissingPart))
+		return
+	}
+	if size, ok := errors.AsType[*SizeError](err); ok {
+		vals["{figures}"] = sentence.Quote(size.What())
+		return
+	}
+	if quota := x.quotaFigures(err); quota != nil {
+		vals["{figures}"] = quota
+		return
+	}
+	if private, ok := errors.AsType[*PrivateError](err); ok && c.Name == "holds-refused" {
+		vals["{figures}"] = quoteError(private.Err)
+		return
+	}
+	if redirect, ok := errors.AsType[*registry.RedirectError](err); ok && errors.Is(err, registry.ErrStorage) {
+		vals["{figures}"] = sentence.Quote(redirect.Err.Error())
 	}
 }
 

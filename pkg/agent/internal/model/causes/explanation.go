@@ -11,9 +11,11 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
-// An explanation stores its summary and its fix twice: as English text (Summary, Mend), and as a sentence with an ID
-// and arguments that can be translated (SummarySentence, MendSentence). Mend is the name of the fix in the protocol.
-// The functions in this file write and read both forms together.
+// An explanation says what is wrong (the summary), and what a person should do (the fix). The protocol calls an
+// explanation Trouble, and its fix Mend.
+//
+// Both parts are stored twice: as English text (Summary, Mend), and as a sentence with an ID and arguments that can
+// be translated (SummarySentence, MendSentence). The functions in this file write and read both forms together.
 
 // New returns an explanation with a cause, a summary of what is wrong, and the fix that a person should apply.
 // Both sentences may be nil. If widerCauses has a more general cause, that goes into the field Cause, and the
@@ -52,6 +54,7 @@ type messageWithReason interface {
 // ReasonField returns the field reason of a message as a sentence, or nil if the field is empty. Unlike the
 // result of Reason, it may be the complete text of an error.
 func ReasonField(m messageWithReason) *sentence.Sentence {
+	// The translatable form of the text is the reason's own sentence, or the summary of the explanation.
 	return sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
 }
 

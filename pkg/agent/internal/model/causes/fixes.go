@@ -53,19 +53,28 @@ func (x *Explainer) fixOf(c Cause, err error) template {
 	if c.Name == cause.BlobDamaged && isHarbor {
 		return fixHarborFile
 	}
+	if c.Name == "credentials" {
+		return x.credentialsFix(c, err)
+	}
+	return c.fixTemplate()
+}
 
-	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
+// credentialsFix returns the fix for a password that can't be read, or that the registry refuses. c is the cause
+// of err.
+func (x *Explainer) credentialsFix(c Cause, err error) template {
+	if errors.Is(err, fs.ErrPermission) {
 		return fixPasswordRights
 	}
-	if c.Name == "credentials" && x.Config.Registry.PasswordFile != "" {
-		var registryErr *registry.Error
-		if isHarbor && errors.As(err, &registryErr) && registryErr.Status != 0 {
-			// Harbor gives the same response for an expired account, a disabled account and a wrong password.
-			// The setup command repairs all three.
-			return fixHarborAccount
-		}
-		return fixPassword
+	if x.Config.Registry.PasswordFile == "" {
+		return c.fixTemplate() // The fixes below name that file.
 	}
 
-	return c.fixTemplate()
+	// Harbor gives the same response for an expired account, a disabled account and a wrong password. The setup
+	// command repairs all three.
+	registryErr, isRegistryErr := errors.AsType[*registry.Error](err)
+	hasResponded := isRegistryErr && registryErr.Status != 0
+	if hasResponded && x.Config.Registry.Type == registry.TypeHarbor {
+		return fixHarborAccount
+	}
+	return fixPassword
 }

@@ -91,29 +91,9 @@ func (x *Explainer) MissingCause() string {
 // The list covers all repositories that are known to be missing. If repo is not empty, its name or its project
 // is always among the names that are spelled out.
 func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sentence {
-	localName := x.Names.Rules.Name
-	if missingCause == cause.NoProject {
-		localName = x.ProjectHere
-	}
-
-	// x.Missing applies only to the kind of thing that this site's registry needs created.
-	var names []string
-	if missingCause == x.MissingCause() {
-		for _, other := range x.Missing.All() {
-			names = append(names, localName(other))
-		}
-	}
-	slices.Sort(names)
-	names = slices.Compact(names)
-
-	// Keep the sorted order, so that the fixes of all refs have the same text. Only if the name for repo would
-	// not be displayed, put it first.
-	requested := localName(repo)
-	index := slices.Index(names, requested)
-	isDisplayed := index >= 0 && index < limit
-	if repo != "" && !isDisplayed {
-		others := slices.DeleteFunc(names, func(name string) bool { return name == requested })
-		names = append([]string{requested}, others...)
+	names := x.namesToCreate(missingCause)
+	if repo != "" {
+		names = withNameDisplayed(names, x.nameToCreate(missingCause, repo), limit)
 	}
 
 	switch {
@@ -125,4 +105,35 @@ func (x *Explainer) ToCreate(missingCause, repo string, limit int) *sentence.Sen
 		return sentence.New("repository", "repository %s", names[0])
 	}
 	return sentence.New("repositories", "repositories %s", sentence.List(names, limit))
+}
+
+// namesToCreate returns the sorted names of all projects, or of all repositories, that are known to be missing.
+func (x *Explainer) namesToCreate(missingCause string) (names []string) {
+	if missingCause != x.MissingCause() {
+		return nil // x.Missing covers only the kind of thing that this site's registry needs created.
+	}
+
+	for _, repo := range x.Missing.All() {
+		names = append(names, x.nameToCreate(missingCause, repo))
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// nameToCreate returns the name in this site's registry of a repository or, for cause.NoProject, of its project.
+func (x *Explainer) nameToCreate(missingCause, repo string) string {
+	if missingCause == cause.NoProject {
+		return x.ProjectHere(repo)
+	}
+	return x.Names.Rules.Name(repo)
+}
+
+// withNameDisplayed returns names with name among the first limit of them. It keeps their order if it can, so that
+// the fixes of all refs have the same text. Otherwise it puts name first.
+func withNameDisplayed(names []string, name string, limit int) []string {
+	if i := slices.Index(names, name); i >= 0 && i < limit {
+		return names
+	}
+	others := slices.DeleteFunc(names, func(other string) bool { return other == name })
+	return append([]string{name}, others...)
 }
