@@ -30,23 +30,29 @@ func NewerThanBackup(rec *catalogv1.Record, digest string) *treev1.Trouble {
 		return New(cause.NewerThanBackup, undecidedTag, fixUndecided)
 	}
 
-	ref := catalog.RefOf(rec)
-	fix := sentence.New("fix-newer-than-backup", "push or promote the right image at headquarters; to release the one that is "+
-		"here, by the policy's plan or else to all groups at once, copy it to headquarters if it is missing there, and run: "+
-		"fanoutctl promote %s@%s --as %s", ref.Repository, digest, ref.Tag)
-	if digest == "" {
-		fix = sentence.New("fix-deleted-since-backup", "push or promote the right image at headquarters, or run: "+
-			"fanoutctl unpublish %s", ref)
-	}
-	for _, release := range rec.GetReleases() {
+	summary := sentence.New("newer-than-backup",
+		"the site keeps this tag as it is, since that is newer than the backup from which headquarters was restored")
+	return New(cause.NewerThanBackup, summary, fixNewerThanBackup(rec, digest))
+}
+
+// fixNewerThanBackup returns the fix for NewerThanBackup, which has the same parameters.
+func fixNewerThanBackup(rec *catalogv1.Record, digest string) *sentence.Sentence {
+	// If the record has a rollout of the site's image, that rollout has reached this group after the backup. The
+	// newest such rollout counts.
+	for _, release := range slices.Backward(rec.GetReleases()) {
 		if release.GetRollout() != "" && release.GetTarget().GetDigest() == digest {
-			// The record has a rollout of the site's image. That rollout has reached this group after the backup.
-			fix = fixShowRollout(release.GetRollout())
+			return fixShowRollout(release.GetRollout())
 		}
 	}
 
-	return New(cause.NewerThanBackup, sentence.New("newer-than-backup",
-		"the site keeps this tag as it is, since that is newer than the backup from which headquarters was restored"), fix)
+	ref := catalog.RefOf(rec)
+	if digest == "" {
+		return sentence.New("fix-deleted-since-backup", "push or promote the right image at headquarters, or run: "+
+			"fanoutctl unpublish %s", ref)
+	}
+	return sentence.New("fix-newer-than-backup", "push or promote the right image at headquarters; to release the one that is "+
+		"here, by the policy's plan or else to all groups at once, copy it to headquarters if it is missing there, and run: "+
+		"fanoutctl promote %s@%s --as %s", ref.Repository, digest, ref.Tag)
 }
 
 // undecidedTag is the summary for an undecided tag. After a restore of headquarters, such a tag has several
@@ -65,8 +71,8 @@ func Undecided(snap *catalog.Snapshot) *treev1.Trouble {
 		refs = append(refs, catalog.RefOf(rec).String())
 	}
 
-	// Only the catalog of headquarters (Founded is true) reports undecided tags.
-	if len(refs) == 0 || !snap.Founded() {
+	isHeadquarters := snap.Founded()
+	if len(refs) == 0 || !isHeadquarters {
 		return nil
 	}
 	return New(cause.NewerThanBackup, sentence.New("undecided-tags",
@@ -166,21 +172,34 @@ func PolicyLost(repositories []string) *treev1.Trouble {
 // person decides about them. snap is the catalog of the given group. It returns nil if there are no such
 // settings.
 func NewerSettings(snap *catalog.Snapshot, group string) *treev1.Trouble {
-	table := snap.Access()
+	isHeadquarters := snap.Founded()
+	if isHeadquarters {
+		return explainWithheldProjects(snap.Access())
+	}
+	return explainKeptSettings(snap.Access(), group)
+}
 
-	// A group below headquarters (Founded is false) keeps its own settings if they are newer than the backup.
-	// Merged names the kinds of these settings.
-	if !snap.Founded() && len(table.GetMerged()) > 0 {
-		return New(cause.NewerThanBackup,
-			sentence.New("settings-newer-than-backup", "%s keeps settings that are newer than the backup from which "+
-				"headquarters was restored: %s", group, strings.Join(table.GetMerged(), ", ")),
-			sentence.New("fix-settings-newer-than-backup", "apply the current files at headquarters, and repeat the other "+
-				"changes there; or, to give up all newer settings and tags, run at %s: fanoutctl epoch accept --move-back", group))
+// explainKeptSettings explains that a group below headquarters keeps its own settings, because they are newer than
+// the backup. It returns nil if the group's access table has no such settings.
+func explainKeptSettings(table *catalogv1.Access, group string) *treev1.Trouble {
+	keptKinds := table.GetMerged()
+	if len(keptKinds) == 0 {
+		return nil
 	}
 
-	// At a restored headquarters, name the projects that are public in Harbor but still require a login at the
-	// groups. Founded is true only at headquarters, and the table has origins only after a restore.
-	if !snap.Founded() || len(table.GetOrigins()) == 0 {
+	return New(cause.NewerThanBackup,
+		sentence.New("settings-newer-than-backup", "%s keeps settings that are newer than the backup from which "+
+			"headquarters was restored: %s", group, strings.Join(keptKinds, ", ")),
+		sentence.New("fix-settings-newer-than-backup", "apply the current files at headquarters, and repeat the other "+
+			"changes there; or, to give up all newer settings and tags, run at %s: fanoutctl epoch accept --move-back", group))
+}
+
+// explainWithheldProjects explains that some projects are public in the Harbor of a restored headquarters, but
+// still require a login at the groups. It returns nil if there are none.
+func explainWithheldProjects(table *catalogv1.Access) *treev1.Trouble {
+	// The access table records the origins of its settings only after a restore.
+	wasRestored := len(table.GetOrigins()) > 0
+	if !wasRestored {
 		return nil
 	}
 	withheld := pull.TableOf(table).WithheldProjects

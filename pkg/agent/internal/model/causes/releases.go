@@ -33,8 +33,10 @@ func Held(record *catalogv1.Record) *treev1.Trouble {
 		return New(cause.NewerThanBackup, undecidedTag, fixUndecided)
 	}
 
-	id := record.GetReleases()[len(record.GetReleases())-1].GetRollout()
-	if id == "" {
+	releases := record.GetReleases()
+	id := releases[len(releases)-1].GetRollout()
+	isOnlyStaged := id == ""
+	if isOnlyStaged {
 		return New(cause.HeldForPromotion,
 			Staged(sentence.New("held-or-rolled-back", "it has not been promoted yet, or it was rolled back")),
 			sentence.New("fix-ask-headquarters", "run fanoutctl why at an agent of headquarters, which knows more"))
@@ -88,7 +90,8 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, getAdvice func() A
 		why = sentence.Colon(why, sentence.Quote(g.GetReason()))
 	}
 
-	if !catalog.Ended(r) && g.GetWave() >= r.GetWave() {
+	hasPassedWave := catalog.Ended(r) || r.GetWave() > g.GetWave()
+	if !hasPassedWave {
 		return New(cause.HeldByWave, Staged(why),
 			sentence.New("fix-retry", "run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
 	}
@@ -112,15 +115,16 @@ func WaveEnded(id string, r *catalogv1.Rollout, getAdvice func() Advice) *treev1
 	}
 
 	var t *treev1.Trouble
-	if catalog.RefusedBy(r) != nil {
+	wasRefusedByGate := catalog.RefusedBy(r) != nil
+	if wasRefusedByGate {
 		t = Undone(r)
 	} else {
 		t = missedRollout(sentence.New("rollout-ended-as", "rollout %s, which is %s, ended before it got there",
 			r.GetId(), sentence.State(r.GetPhase())), getAdvice())
 	}
 
-	// A rollout can be rolled back until it is settled, so offer the rollback in the fix (the field Mend),
-	// too.
+	// A rollout can be rolled back until it is settled, which makes its result final. So offer the rollback in the
+	// fix (the field Mend), too.
 	if !r.GetSettled() {
 		t.Mend, t.MendSentence = sentence.Fields(
 			sentence.New("fix-or-roll-back", "%s, or run fanoutctl rollout rollback %s", Fix(t), r.GetId()))
@@ -137,9 +141,10 @@ func Undone(r *catalogv1.Rollout) *treev1.Trouble {
 // describeUndoing returns a phrase that states how a rollout was undone: by a rollback, or else by a gate.
 func describeUndoing(r *catalogv1.Rollout) *sentence.Sentence {
 	rollback := catalog.UndoneOf(r)
-	if wave := catalog.RefusedBy(r); wave != nil && rollback == nil {
-		return sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
-			sentence.Quote(wave.GetReason()))
+	refusingWave := catalog.RefusedBy(r)
+	if rollback == nil && refusingWave != nil {
+		return sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", refusingWave.GetName()),
+			sentence.Quote(refusingWave.GetReason()))
 	}
 	return describeRollback(rollback)
 }
@@ -161,11 +166,13 @@ func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 // rolledBack is an earlier rollout of the same image that was rolled back or refused by a gate, or nil. If there
 // is such a rollout, the result no longer advises to promote the image.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, rolledBack *catalogv1.Rollout) *treev1.Trouble {
-	advisesPromotion := Exact(t) == cause.HeldForPromotion || t.GetPromotes()
+	awaitsPromotion := Exact(t) == cause.HeldForPromotion
+	advisesPromotion := awaitsPromotion || t.GetPromotes()
 	switch {
 	case rolledBack != nil && advisesPromotion:
 		return Undone(rolledBack)
-	case Exact(t) == cause.HeldForPromotion:
+	case awaitsPromotion:
+		// Held could not rule out a rollback, but headquarters can. So advise the promotion.
 		return New(cause.HeldForPromotion, Staged(sentence.New("held-for-promotion", "it has not been promoted yet")),
 			Promote(ref.String()))
 	}
@@ -199,15 +206,17 @@ func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
 // It returns t unchanged if t has another cause, if there was no rollback, or if the rollback already includes
 // frozen groups. Only headquarters uses this function.
 func FrozenAfterRollback(t *treev1.Trouble, rolledBack *catalogv1.Rollout) *treev1.Trouble {
-	// undone describes the rollback. Its field Frozen is set if a person has extended the rollback to frozen
-	// groups.
-	undone := catalog.UndoneOf(rolledBack)
-	if t.GetCause() != cause.Frozen || undone == nil || undone.GetFrozen() != nil {
+	rollback := catalog.UndoneOf(rolledBack)
+	if t.GetCause() != cause.Frozen || rollback == nil {
+		return t
+	}
+	includesFrozenGroups := rollback.GetFrozen() != nil
+	if includesFrozenGroups {
 		return t
 	}
 
 	return New(cause.Frozen,
-		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), describeRollback(undone)),
+		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), describeRollback(rollback)),
 		sentence.New("fix-frozen-back", "to take it back there, too, run fanoutctl rollout rollback %s --frozen", rolledBack.GetId()))
 }
 

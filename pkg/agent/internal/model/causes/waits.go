@@ -21,6 +21,8 @@ import (
 // ExplainDrift explains why the agent does not undo a change that somebody made in this site's registry.
 // served is the digest that the tag points to now. It is empty if the tag was deleted.
 func (x *Explainer) ExplainDrift(ref catalog.Ref, served string) *treev1.Trouble {
+	// At headquarters, the setting publish.deletes decides about a deletion. In all other cases, the setting drift
+	// decides.
 	if x.Config.Headquarters() && served == "" {
 		return New(cause.Drift,
 			sentence.New("deletion-unpublished",
@@ -119,7 +121,8 @@ func Witness() *treev1.Trouble {
 }
 
 // Stop returns the error with which a bandwidth budget stops transfers until the given time. The error can be
-// sent over a link, so it carries the explanation why in encoded form. Stopped decodes it.
+// sent over a link, and carries the explanation why: as plain texts, and as encoded sentences for translations.
+// Stopped rebuilds the explanation from them.
 func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
 	sentences := &treev1.Trouble{SummarySentence: why.GetSummarySentence(), MendSentence: why.GetMendSentence()}
 	// Encoding fails only for invalid text. The plain texts are enough in that case.
@@ -136,14 +139,14 @@ func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
 // Stopped explains that a ref waits for a bandwidth budget. It rebuilds the explanation from an error that
 // Stop has returned, possibly at another site.
 func Stopped(stop transfer.StoppedError) *treev1.Trouble {
-	sent := &treev1.Trouble{}
+	sentences := &treev1.Trouble{}
 	// The encoded sentences serve only for translations. If they can't be decoded, use the plain texts alone.
-	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
-		sent = nil
+	if err := proto.Unmarshal([]byte(stop.Sentences), sentences); err != nil {
+		sentences = nil
 	}
 
-	summary := sentence.Of(stop.Reason, sent.GetSummarySentence())
-	fix := sentence.Of(stop.Fix, sent.GetMendSentence())
+	summary := sentence.Of(stop.Reason, sentences.GetSummarySentence())
+	fix := sentence.Of(stop.Fix, sentences.GetMendSentence())
 	return New(cause.Budget, summary, fix)
 }
 

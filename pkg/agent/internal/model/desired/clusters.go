@@ -20,6 +20,8 @@ type reportedImages struct {
 // modified.
 func (v *View) ReportedImages(snap *catalog.Snapshot) map[string][]string {
 	clusters := snap.Clusters()
+
+	// The catalog never modifies a cluster, but replaces it. So equal pointers mean equal clusters.
 	if last := v.reportedCache.Load(); last != nil && slices.Equal(last.clusters, clusters) {
 		return last.names
 	}

@@ -26,7 +26,7 @@ type Current struct {
 	Latest []*catalogv1.Record
 }
 
-// Current returns the current images of a repository. The result is shared and must not be modified.
+// Current returns the current images of a repository. The result is cached, and must not be modified.
 func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
 	return v.currentImages.get(snap, repo, v.findCurrent)
 }
@@ -36,21 +36,12 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 	var newest *catalogv1.Record
 	group := v.config.Group
 	newestByImage := map[string]*catalogv1.Record{}
-	// Find the newest record of each image that the group serves, and the newest of them all. Releases yields
-	// the ordinary tags: no signatures, pins or deleted tags. ShownBy is "" if the group should not have the
-	// tag.
-	for record := range snap.Releases(repo) {
-		digest := catalog.ShownBy(record, group)
-		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {
-			continue
-		}
 
-		// CompareAge is negative if its first argument is the newer record.
-		if other := newestByImage[digest]; other == nil || catalog.CompareAge(record, other) < 0 {
-			newestByImage[digest] = record
-		}
-		if newest == nil || catalog.CompareAge(record, newest) < 0 {
-			newest = record
+	// Releases yields the ordinary tags: no signatures, pins or deleted tags.
+	for record := range snap.Releases(repo) {
+		if digest := v.currentImageOf(snap, record); digest != "" {
+			newestByImage[digest] = newerRecord(newestByImage[digest], record)
+			newest = newerRecord(newest, record)
 		}
 	}
 
@@ -59,12 +50,31 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 		live[t.Image] = true
 	}
 
-	latest := slices.SortedFunc(maps.Values(newestByImage), catalog.CompareAge)
-	latest = slices.Clone(latest[:min(len(latest), maxLatest)])
+	// The result is cached. Clone the part that it needs, so that the rest can be freed.
+	newestFirst := slices.SortedFunc(maps.Values(newestByImage), catalog.CompareAge)
+	latest := slices.Clone(newestFirst[:min(len(newestFirst), maxLatest)])
 	return Current{
 		Latest:      latest,
 		Newest:      catalog.ShownBy(newest, group),
 		IsOnlyImage: len(newestByImage) == 1,
 		Live:        live,
 	}
+}
+
+// currentImageOf returns the digest that this group serves under the tag of a record. It returns "" if the group
+// should not have the tag, does not keep it, or if the tag has expired.
+func (v *View) currentImageOf(snap *catalog.Snapshot, record *catalogv1.Record) string {
+	digest := catalog.ShownBy(record, v.config.Group)
+	if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {
+		return ""
+	}
+	return digest
+}
+
+// newerRecord returns the newer of two records. newestSoFar may be nil, and wins a tie.
+func newerRecord(newestSoFar, record *catalogv1.Record) *catalogv1.Record {
+	if newestSoFar == nil || catalog.CompareAge(record, newestSoFar) < 0 {
+		return record
+	}
+	return newestSoFar
 }

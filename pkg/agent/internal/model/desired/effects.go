@@ -104,17 +104,7 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 		// Own has the values that the group's own configuration sets. A group that does not report them is too
 		// old to obey Group documents.
 		if g.Own != nil {
-			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
-			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
-
-			// Whether the group keeps live releases stays as it is. A group without a KeepRule does not report
-			// that, so assume that it keeps them.
-			live := g.KeepRule == nil || g.KeepRule.Live
-			g.Keep = s.Keep
-			g.KeepRule = nil
-			if s.Keep > 0 || s.Tags != nil {
-				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
-			}
+			applySubscription(g, next)
 		}
 
 		// Add the demands of the children, and cut the result down to what headquarters grants to the group.
@@ -130,6 +120,23 @@ func groupsWithConfigs(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map
 	return groups
 }
 
+// applySubscription sets the Demand, Keep and KeepRule of g to what its own subscription would be with the Group
+// documents in next.
+func applySubscription(g *catalogv1.Group, next *catalogv1.GroupConfigs) {
+	// Whether the group keeps live releases stays as it is. A group without a KeepRule does not report that, so
+	// assume that it keeps them.
+	keepsLive := g.KeepRule == nil || g.KeepRule.Live
+
+	s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
+	g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
+	g.Keep = s.Keep
+	g.KeepRule = nil
+	keepsOnlySomeTags := s.Keep > 0 || s.Tags != nil
+	if keepsOnlySomeTags {
+		g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: keepsLive}
+	}
+}
+
 // comparison holds the state that the groups share during one call of Effects.
 type comparison struct {
 	snap  *catalog.Snapshot
@@ -141,66 +148,79 @@ type comparison struct {
 // effect computes the Effect for one group, whose settings change from oldGroup to newGroup.
 func (c *comparison) effect(oldGroup, newGroup *catalogv1.Group) *Effect {
 	group := oldGroup.GetPath()
-	// A group follows a repository if it subscribes to it, and has a grant for it.
-	follows := func(g *catalogv1.Group, repo string) bool {
-		return catalog.MatchScope(g.GetDemand(), repo) && catalog.MayHave(c.snap.Access(), group, repo)
-	}
 	change := keepChange{
 		group:          group,
 		byHeadquarters: true,
-		follows:        func(repo string) bool { return follows(oldGroup, repo) },
+		follows:        func(repo string) bool { return c.follows(oldGroup, repo) },
 		before:         c.snap.Newest(oldGroup.GetKeep()).For(group).Under(oldGroup.GetKeepRule()),
 		after:          c.snap.Newest(newGroup.GetKeep()).For(group).Under(newGroup.GetKeepRule()),
 	}
 	effect := &Effect{Groups: []string{group}, Loss: change.loss(c.snap)}
 
-	// Count the tags. For the size of the transfer, also collect the images that the group has (present) and the
-	// images that it would fetch (wanted).
-	var present, wanted []*catalogv1.Record
+	var images measuredSet
 	for repo := range c.snap.Repositories("**") {
-		followedBefore := follows(oldGroup, repo)
-		followsAfter := follows(newGroup, repo)
-		// Note the counts from the earlier repositories, to see below what this one has added.
-		presentBeforeRepo := len(present)
-		fetchedBeforeRepo := effect.Fetched
+		earlierPresent := len(images.present)
+		fetchesAny := c.countTags(effect, &images, change, repo, c.follows(newGroup, repo))
 
-		for record := range c.snap.Repository(repo) {
-			ref := catalog.RefOf(record)
-			hasNow := followedBefore && change.before.Has(ref)
-			keepsAfter := change.after.Has(ref)
-			switch {
-			case catalog.Tombstone(record):
-				// The tag is deleted for all groups.
-			case hasNow:
-				present = append(present, record)
-				// Count only the tags that the group serves. ShownBy is empty for the others, such as a tag
-				// that is only staged.
-				if !keepsAfter && catalog.ShownBy(record, group) != "" {
-					effect.Removed++
-				} else if !followsAfter && catalog.ShownBy(record, group) != "" {
-					effect.Unfollowed++
-				}
-			case keepsAfter && followsAfter && !catalog.Expired(record):
-				effect.Fetched++
-				// wanted may exceed the limit by one. missingBytes then sees that there are too many images,
-				// and does not return the size of only some of them.
-				if len(wanted) <= maxMeasuredImages {
-					wanted = append(wanted, record)
-				}
-			}
-		}
-
-		// Drop the present images of this repository from the measurement in two cases:
-		//   - Nothing is fetched here, so they probably share no blob with the wanted images.
-		//   - The earlier repositories already have too many images to measure.
-		fetchesNothing := effect.Fetched == fetchedBeforeRepo
-		if fetchesNothing || presentBeforeRepo > maxMeasuredImages {
-			present = present[:presentBeforeRepo]
+		// If nothing is fetched from this repository, its present images probably share no blob with the wanted
+		// ones. They are also useless once there are too many images to measure.
+		if !fetchesAny || earlierPresent > maxMeasuredImages {
+			images.present = images.present[:earlierPresent]
 		}
 	}
 
-	effect.Bytes = c.missingBytes(present, wanted)
+	effect.Bytes = c.missingBytes(images.present, images.wanted)
 	return effect
+}
+
+// follows reports whether a group subscribes to a repository, and has a grant for it.
+func (c *comparison) follows(g *catalogv1.Group, repo string) bool {
+	return catalog.MatchScope(g.GetDemand(), repo) && catalog.MayHave(c.snap.Access(), g.GetPath(), repo)
+}
+
+// measuredSet has the images from which the size of a group's transfer is computed.
+type measuredSet struct {
+	present []*catalogv1.Record // the images that the group has
+	wanted  []*catalogv1.Record // the images that it would fetch
+}
+
+// countTags adds the tags of one repository to the counts in effect, and their images to images. followsAfter is
+// true if the group follows the repository after the change. It reports whether the group would fetch any tag.
+func (c *comparison) countTags(
+	effect *Effect, images *measuredSet, change keepChange, repo string, followsAfter bool,
+) (fetchesAny bool) {
+	followsNow := change.follows(repo)
+	for record := range c.snap.Repository(repo) {
+		ref := catalog.RefOf(record)
+		hasNow := followsNow && change.before.Has(ref)
+		keepsAfter := change.after.Has(ref)
+
+		switch {
+		case catalog.Tombstone(record):
+			// The tag is deleted for all groups.
+		case hasNow:
+			images.present = append(images.present, record)
+			if !keepsAfter && isServedAt(change.group, record) {
+				effect.Removed++
+			} else if !followsAfter && isServedAt(change.group, record) {
+				effect.Unfollowed++
+			}
+		case keepsAfter && followsAfter && !catalog.Expired(record):
+			fetchesAny = true
+			effect.Fetched++
+			// wanted may exceed the limit by one. missingBytes then sees that there are too many images, and does
+			// not return the size of only some of them.
+			if len(images.wanted) <= maxMeasuredImages {
+				images.wanted = append(images.wanted, record)
+			}
+		}
+	}
+	return fetchesAny
+}
+
+// isServedAt reports whether a record gives a group an image under its tag. A tag that is only staged does not.
+func isServedAt(group string, record *catalogv1.Record) bool {
+	return catalog.ShownBy(record, group) != ""
 }
 
 // missingBytes returns the total size of the blobs that the wanted images have and the present images lack. It
