@@ -122,10 +122,13 @@ func (h *History) IsIntact(ctx context.Context) (bool, error) {
 	defer h.marker.ioLock.Unlock()
 
 	counters, served, err := h.readMarker(ctx)
-	if err != nil || served != counters.Confirmed {
+	if err != nil {
+		return false, err
+	}
+	if served != counters.Confirmed {
 		// The counter has changed. As in compareMarker, that is no loss if the registry has reached the
 		// intended counter.
-		return served >= counters.Intended, err
+		return served >= counters.Intended, nil
 	}
 	lost, err := h.isLastStepLost(ctx, counters)
 	return !lost, err

@@ -73,7 +73,7 @@ func (p *Publisher) republish(
 	}
 	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "" /* link */, actor, propose)
 	if err != nil {
-		// If a rollout of the ref has caused the refusal, that is reported as the state of the ref.
+		// A running rollout may prevent the publish. The ref then waits for its end.
 		return false, p.leaveUnderRollout(ref, rec, observed, err)
 	}
 

@@ -19,8 +19,9 @@ import (
 // is correct. changed is true if it has published or delivered something.
 //
 // At headquarters it publishes new referrers. At every site it also looks for referrers of the record that the
-// registry no longer lists, as happens when a client overwrites the fallback tag. It delivers those again. Below
-// headquarters such a difference is drift, so the settings may choose to only report it, or to accept it.
+// registry no longer lists, and delivers those again. They get lost when a client overwrites the fallback tag,
+// under which an index lists the referrers. Below headquarters such a difference is drift, so the settings may
+// choose to only report it, or to accept it.
 func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) (changed bool, err error) {
 	var unlisted []*catalogv1.Descriptor
 	if p.Config.Headquarters() {
@@ -31,14 +32,16 @@ func (p *Publisher) SyncReferrers(ctx context.Context, ref catalog.Ref, rec *cat
 
 	// A LeftOutError only means that some new referrers can't be published. It does not prevent the repair of
 	// the referrers that the record already has.
-	var leftOut *causes.LeftOutError
-	hasFailed := err != nil && !errors.As(err, &leftOut)
-	if changed || hasFailed || len(unlisted) == 0 {
+	if _, isLeftOut := errors.AsType[*causes.LeftOutError](err); err != nil && !isLeftOut {
 		return changed, err
 	}
+	leftOutErr := err // It is nil if nothing was left out.
 
-	changed, relistErr := p.relist(ctx, ref, rec, unlisted)
-	return changed, cmp.Or(relistErr, err)
+	if changed || len(unlisted) == 0 {
+		return changed, leftOutErr
+	}
+	changed, err = p.relist(ctx, ref, rec, unlisted)
+	return changed, cmp.Or(err, leftOutErr)
 }
 
 // relist delivers a record again, so that the registry lists its unlisted referrers. It does nothing if the
@@ -128,16 +131,14 @@ func (p *Publisher) ForgetLostReferrers(
 			what = "was deleted in the registry"
 		}
 
-		if action == "report" {
+		switch action {
+		case "report":
 			p.Events.Warning("Drift", ref.String(), "referrer "+referrer.GetDigest()+" "+what)
-		}
-		// An empty setting means "repair".
-		if action != "" && action != "repair" {
-			continue
-		}
-		forgotten++
-		if err := p.Store.Forget(ref.Repository, referrer.GetDigest()); err != nil {
-			return forgotten, err
+		case "repair", "": // An empty setting means "repair".
+			forgotten++
+			if err := p.Store.Forget(ref.Repository, referrer.GetDigest()); err != nil {
+				return forgotten, err
+			}
 		}
 	}
 	return forgotten, nil

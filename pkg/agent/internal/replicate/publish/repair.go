@@ -14,10 +14,7 @@ import (
 )
 
 // handleDeletedContent handles a manifest or a blob that the registry no longer has. It requests the repair of
-// each delivered image that contains it.
-//
-// If the digest is the image of a tag, and not only a part of it, the tag was probably deleted with it. No repair
-// is requested then. Headquarters queues the ref instead, since a registry may not report the tag's deletion.
+// each delivered image that has it as a part.
 func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest string) error {
 	kind, err := p.kindOfLoss(ctx, repo, digest)
 	if err != nil || kind == "" {
@@ -25,33 +22,41 @@ func (p *Publisher) handleDeletedContent(ctx context.Context, repo, digest strin
 	}
 
 	for record := range p.Desired.Catalog().Repository(repo) {
-		projected := p.Desired.Project(record)
+		projected := p.Desired.Project(record) // the record as it applies to this site's group
 		ref := catalog.RefOf(projected)
 		target := projected.GetTarget()
 		// An optional record has expired, so no site needs its image.
 		if projected.GetDeleted() || catalog.Optional(projected) {
 			continue
 		}
-		if target.GetDigest() == digest {
+
+		switch {
+		case target.GetDigest() == digest:
+			// The whole image is gone, so the tag was probably deleted with it, and no repair is requested.
+			// Headquarters queues the ref, since a registry may not report the tag's deletion.
 			if p.Config.Headquarters() {
 				p.Queue.Add(queue.KeyOf(ref))
 			}
-			continue
-		}
-
-		// Repair only an image that the group keeps, and that is not already pending.
-		if !p.Desired.Keeps(ref) || p.Refs.Pending(ref) != nil {
-			continue
-		}
-		// The record is reduced to its image, so that the parts of referrers do not match.
-		if !p.Content.IsUnder(ctx, &catalogv1.Record{Repository: repo, Target: target}, digest) {
-			continue
-		}
-		if err := p.repairLost(ref, kind, digest); err != nil {
-			return err
+		case p.needsRepair(ctx, ref, target, digest):
+			if err := p.repairLost(ref, kind, digest); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
+}
+
+// needsRepair reports whether the image of a ref must be delivered again, because it contains a lost manifest or
+// blob.
+func (p *Publisher) needsRepair(ctx context.Context, ref catalog.Ref, image *catalogv1.Descriptor, lostDigest string) bool {
+	if !p.Desired.Keeps(ref) {
+		return false // The group's subscription does not select the tag.
+	}
+	if p.Refs.Pending(ref) != nil {
+		return false // The site already has work to do for the ref.
+	}
+	// IsUnder would also search the referrers of a record, so it gets a record that has only the image.
+	return p.Content.IsUnder(ctx, &catalogv1.Record{Repository: ref.Repository, Target: image}, lostDigest)
 }
 
 // kindOfLoss finds out what the registry has lost, since a notification names only a digest. The caller has
@@ -69,10 +74,11 @@ func (p *Publisher) kindOfLoss(ctx context.Context, repo, digest string) (string
 	if hadBlob, err := p.Store.HasBlob(repo, digest); err != nil || !hadBlob {
 		return "", err
 	}
-	if _, err := p.Registry.StatBlob(ctx, repo, digest); !errors.Is(err, registry.ErrNotFound) {
-		return "", err
+	_, err = p.Registry.StatBlob(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNotFound) {
+		return local.KindMissingBlob, nil
 	}
-	return local.KindMissingBlob, nil
+	return "", err // err is nil if the registry still has the blob.
 }
 
 // RepairLostManifest requests that the image of a ref is delivered again, because the registry has lost one of

@@ -42,10 +42,11 @@ func (p *Publisher) PublishPush(
 // endAttempt ends an attempt to publish a push or a deletion, given its error. After a success, the change is
 // no longer reported as unpublished. It returns the error for the worker.
 func (p *Publisher) endAttempt(ref catalog.Ref, rec *catalogv1.Record, observed string, err error) error {
-	if err = p.leaveUnderRollout(ref, rec, observed, err); err == nil {
-		p.Refs.EndPublish(ref, observed)
+	if err != nil {
+		return p.leaveUnderRollout(ref, rec, observed, err)
 	}
-	return err
+	p.Refs.EndPublish(ref, observed)
+	return nil
 }
 
 // leaveUnderRollout handles the error of a publish that a running rollout prevents. The changed tag stays as
@@ -84,30 +85,30 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 }
 
 // NoteUnread updates the report of a ref after the request for its tag has failed with err at headquarters.
-// The agent then can't know whether the tag has a push that must be published. The first of these cases
-// applies:
-//
-//   - The registry has announced a new push. That push is reported as unpublished.
-//   - A change of the tag is already reported. That report stays.
-//   - The ref has a record, and the registry is up. The tag is reported as unread. (A registry that is down
-//     is reported in the site's health instead.)
+// The agent then can't know whether the tag has a push that must be published.
 func (p *Publisher) NoteUnread(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, err error) {
 	if !p.Config.Headquarters() || !p.Desired.Publishes(ref) {
 		return
 	}
 
 	lastPush := p.Refs.LastPush(ref)
-	isNewPush := isUnhandledPush(lastPush, rec, st)
+	report := p.Refs.Unpublished(ref) // nil if nothing is reported for the ref
 
-	// A new push replaces a report about referrers, about an unread tag, or about an earlier change.
-	reported := p.Refs.Unpublished(ref)
-	replacesReport := reported.GetReferrers() || reported.GetUnread() || lastPush.At.After(reported.GetSince().AsTime())
-	switch {
-	case isNewPush && replacesReport:
+	// If the registry has announced a new push, report that. It replaces a report about referrers, about an
+	// unread tag, or about an earlier change.
+	replacesReport := report.GetReferrers() || report.GetUnread() || lastPush.At.After(report.GetSince().AsTime())
+	if isUnhandledPush(lastPush, rec, st) && replacesReport {
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: lastPush.Digest, At: lastPush.At})
-	case reported != nil && !reported.GetReferrers():
-		// A change of the tag is already reported, and that report stays.
-	case rec != nil && !p.isRegistryDown(err):
+		return
+	}
+
+	// A report about the tag itself stays as it is.
+	if isAboutTag := report != nil && !report.GetReferrers(); isAboutTag {
+		return
+	}
+
+	// Report a published tag as unread. A registry that is down is reported in the site's health instead.
+	if rec != nil && !p.isRegistryDown(err) {
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Unread: true})
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 // This file takes the step that reconcile.Decide has chosen for a tag. A decision has two parts. Action is the
 // verdict: what should happen to the tag, such as Deliver or Publish. Next determines whether this site acts on the
-// verdict now, or does something else first. decideAndAct handles Next, and carryOut handles Action.
+// verdict now, or does something else first. decideAndAct and followVerdict handle Next, and carryOut handles Action.
 //
 // In refFacts, record is the catalog's record, and wanted is that record as it applies to this group. observed is the
 // digest that the registry serves, or empty if the tag is missing. The base is the digest and the revision that this
@@ -111,7 +111,11 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 		// The repository is in shadow mode.
 		return r.reportInShadow(ctx, facts, decision)
 	}
+	return r.followVerdict(ctx, facts, decision)
+}
 
+// followVerdict carries out the action of a decision, after it has checked that this site may do so now.
+func (r *Reconciler) followVerdict(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
 	if err := r.checkSigned(facts, decision.Verdict); err != nil {
 		return err
 	}
@@ -120,7 +124,7 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 			"action", decision.Action.String(), "reason", decision.Reason)
 	}
 
-	// The tag has no change to publish, so it is no longer reported as unpublished.
+	// Stop reporting the tag as unpublished, unless it has a change to publish, or an announced push is overdue.
 	if !decision.Action.Publishes() && !r.Publisher.AwaitsPush(facts.key, facts.observed) {
 		r.Refs.EndPublish(facts.ref, catalog.TagDigest(facts.wanted))
 	}
@@ -142,6 +146,8 @@ func (r *Reconciler) decideAndAct(ctx context.Context, facts *refFacts) error {
 	if err := r.fetchSkipped(ctx, facts, decision); err != nil {
 		return err
 	}
+
+	// In a shared storage, an outdated record could undo what another member has done.
 	changesTag := decision.Turn || decision.Action == reconcile.Trim
 	if facts.Shared && changesTag {
 		if err := r.checkCatalogCurrent(ctx, facts); err != nil {
@@ -165,7 +171,8 @@ func (r *Reconciler) fetchSkipped(ctx context.Context, facts *refFacts, decision
 		return err
 	}
 
-	if decision.Action != reconcile.Deliver || desired.ChangedBy(facts.record) != "" {
+	isFromRollout := desired.ChangedBy(facts.record) != ""
+	if decision.Action != reconcile.Deliver || isFromRollout {
 		return nil
 	}
 	err := r.Deliverer.FetchSkipped(ctx, facts.ref)
@@ -237,7 +244,7 @@ func (r *Reconciler) republish(ctx context.Context, facts *refFacts) error {
 	}
 
 	r.gather(facts, facts.observed)
-	facts.Overwritten = false
+	facts.Overwritten = false // Otherwise the decision could be Republish again.
 	return r.decideAndAct(ctx, facts)
 }
 
@@ -257,10 +264,13 @@ func (r *Reconciler) move(ctx context.Context, facts *refFacts, decision reconci
 	// was pushed to headquarters during the delivery could not be matched to this record. The tag has not
 	// moved if it still waits for other tags, or for the end of a freeze.
 	stored, err := r.Refs.Stored(facts.ref)
-	if err == nil && stored.Base == facts.wanted.GetTarget().GetDigest() {
+	if err != nil {
+		return err
+	}
+	if hasMoved := stored.Base == facts.wanted.GetTarget().GetDigest(); hasMoved {
 		r.Queue.Add(facts.key)
 	}
-	return err
+	return nil
 }
 
 // changeTag delivers or removes a tag. If a rollout moves the tag, it moves together with the other tags of
@@ -304,14 +314,22 @@ func (r *Reconciler) adopt(ctx context.Context, facts *refFacts, verdict reconci
 		}
 	}
 
-	if !verdict.Referrers {
-		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
+	if lacksReferrers := verdict.Referrers; lacksReferrers {
+		return r.deliverReferrers(ctx, facts)
+	}
+	return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
+}
+
+// deliverReferrers delivers the referrers of a record whose image the registry already serves. Headquarters then
+// checks the ref again, unless the delivery waits for its permit to fetch content, or the registry has failed.
+func (r *Reconciler) deliverReferrers(ctx context.Context, facts *refFacts) error {
+	err := r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
+	_, hasRegistryFailed := errors.AsType[*registry.Error](err)
+	if hasRegistryFailed || refs.WaitsFor(err, queue.Permit) {
+		return err
 	}
 
-	// The registry lacks referrers of the record, so deliver them. Headquarters then checks the ref again,
-	// unless the delivery waits for a permit or the registry has failed.
-	err := r.Deliverer.Deliver(ctx, facts.wanted, facts.observed)
-	if r.Config.Headquarters() && !refs.WaitsFor(err, queue.Permit) && !errors.As(err, new(*registry.Error)) {
+	if r.Config.Headquarters() {
 		r.Queue.Add(facts.key)
 	}
 	return err
@@ -324,8 +342,11 @@ func (r *Reconciler) checkSigned(facts *refFacts, verdict reconcile.Verdict) err
 	if !verdict.Action.Changes() || r.Config.Headquarters() {
 		return nil
 	}
-	if err := r.Node.CheckRecord(facts.record); err != nil || verdict.Action != reconcile.Trim {
+	if err := r.Node.CheckRecord(facts.record); err != nil {
 		return err
+	}
+	if verdict.Action != reconcile.Trim {
+		return nil
 	}
 
 	// A trim removes the tag in favour of the newer tags that the group keeps, so their records must be valid,

@@ -85,6 +85,14 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 		return 0
 	}
 
+	f.queueUncovered(mark, snap)
+
+	// The most recent records are always read again.
+	return min(mark.Revision, f.Desired.BeforeRecent(snap))
+}
+
+// queueUncovered queues the refs that may need work although their records are not newer than the bookmark.
+func (f *Follower) queueUncovered(mark bookmark, snap *catalog.Snapshot) {
 	for _, id := range mark.Open {
 		var ref catalog.Ref
 		ref.Repository, ref.Tag, _ = strings.Cut(id, ":")
@@ -104,9 +112,6 @@ func (f *Follower) resumeFromBookmark(snap *catalog.Snapshot) uint64 {
 			f.queueOrDefer(snap, record)
 		}
 	}
-
-	// The most recent records are always read again.
-	return min(mark.Revision, f.Desired.BeforeRecent(snap))
 }
 
 // isBookmarkValid reports whether a bookmark was made under the current delivery conditions, and for a point
@@ -130,6 +135,7 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 	}
 	f.lastBookmarkAt = time.Now()
 
+	// Reached is the revision up to which the Follower has handled all records.
 	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.deliveryConditions(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
 	mark.Open = f.openRefs()
@@ -158,7 +164,8 @@ func (f *Follower) openRefs() (open []string) {
 		// Tags that stay deleted on purpose are left out. There may be very many, and the sweep finds them in the list
 		// of their repository.
 		isLeftAsItIs := report.GetState() == refs.Accepted || report.GetState() == refs.Drifted
-		staysDeleted := isLeftAsItIs && report.GetDigest() == ""
+		isMissing := report.GetDigest() == ""
+		staysDeleted := isLeftAsItIs && isMissing
 		if !staysDeleted {
 			open = append(open, id)
 		}

@@ -14,15 +14,21 @@ import (
 // A tag lapses when a registry of headquarters has deleted it, typically by a retention rule, and the deletion is not
 // propagated. When it has lapsed in all registries of headquarters, its record expires: the sites that have the image
 // keep it, and no other site gets it.
+//
+// In refFacts, wanted is the record as it applies to this group, and state is what this site has stored about the
+// ref. observed is the digest that the registry serves, or empty if the tag is missing. Unkept means that the
+// group's subscription does not select the tag.
 
 // gatherLapse adds the facts about lapses for a tag that is missing at headquarters.
 func (r *Reconciler) gatherLapse(facts *refFacts, snap *catalog.Snapshot) {
-	if !r.Config.Headquarters() || facts.observed != "" || facts.wanted == nil || snap.Level() < feature.Lifecycle {
+	isRecordedTagMissing := facts.wanted != nil && facts.observed == ""
+	supportsLapses := snap.Level() >= feature.Lifecycle
+	if !r.Config.Headquarters() || !isRecordedTagMissing || !supportsLapses {
 		return
 	}
 
-	// A tag may lapse only if the registry has a marker (see package history). Without a marker, a wiped
-	// registry would look like the work of a retention rule, so missing tags are only reported.
+	// A tag may lapse only if the registry has a marker, the small image whose loss reveals a wipe. Without it, a
+	// wipe would look like the work of a retention rule, so missing tags are only reported.
 	facts.MayLapse = r.History.HasMarker()
 	facts.LapsedElsewhere = slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
 		return snap.Lapsed(facts.ref, m.GetSite())
@@ -58,16 +64,20 @@ func (r *Reconciler) leaveExpired(facts *refFacts) error {
 	}
 
 	servesRecord := facts.observed != "" && facts.observed == catalog.TagDigest(facts.wanted)
-	// If the registry serves the record's image, store the record as delivered, unless that is already stored.
-	// The base is the digest and the revision that this site last stored as correct for the tag. It is
-	// unconfirmed if the registry was wiped or restored since.
-	isBaseCurrent := facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision()
-	isStored := isBaseCurrent && !facts.isUnconfirmed
-	if servesRecord && !isStored && !facts.Unkept {
+	if servesRecord && !facts.Unkept && !isStoredAsDelivered(facts) {
 		return r.Refs.MarkDelivered(facts.wanted, facts.askedAt)
 	}
 	r.markDone(facts)
 	return nil
+}
+
+// isStoredAsDelivered reports whether the stored state already has the observed image and the record's revision.
+// A state from before a wipe or a restore of the registry does not count.
+func isStoredAsDelivered(facts *refFacts) bool {
+	if facts.isUnconfirmed {
+		return false
+	}
+	return facts.state.Base == facts.observed && facts.state.BaseRevision == facts.wanted.GetRevision()
 }
 
 // noteExpiredGone stores that the tag of an expired record is missing. It warns if the group has thereby lost

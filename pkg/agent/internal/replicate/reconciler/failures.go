@@ -48,55 +48,71 @@ type Reporter struct {
 // failure and the advice for an operator.
 func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duration) {
 	ref := key.Ref()
-	err := failure.Err
-	failures := failure.Attempts
-	if diskErr := r.DiskError(); diskErr != nil && errors.Is(err, causes.ErrChanged) {
-		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, diskErr)
-	}
-	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
-
-	r.Explainer.NoteMissing(ref.Repository, err)
-	explanation := r.Explainer.Explain(ref, err)
-	failure.Err = err
-	failure.Cause = explanation
+	failure.Err = r.withDiskDetails(failure.Err)
+	r.Explainer.NoteMissing(ref.Repository, failure.Err)
+	failure.Cause = r.Explainer.Explain(ref, failure.Err)
 	failure.NextAttempt = r.Env.Now().Add(wait)
-	if causes.IsPullRule(explanation) {
+
+	// A rule of the registry that forbids pulls of the tag has its own kind of report.
+	if causes.IsPullRule(failure.Cause) {
 		r.reportRefusedPull(ref, failure)
 		return
 	}
 
+	r.logFailure(key, failure, wait)
+	r.Counts.Failed(failure.Cause.GetCause())
+	r.Events.Add("Warning", "Failed", ref.String(), failure.Cause.GetSummary(), wording.Error(failure.Err))
+
+	// The Monitor must notice an outage before the failures of this ref make a wave of a rollout fail.
+	if suggestsOutage(failure) {
+		r.Recheck.Set()
+	}
+	r.Refs.Fail(ref, failure)
+	if causes.SuggestsNoStorage(failure.Cause) {
+		r.Refused.Set()
+	}
+}
+
+// withDiskDetails adds what is known about the disks to an error that they may have caused.
+func (r *Reporter) withDiskDetails(err error) error {
+	// A member that can't write its raft log keeps an old catalog, so its attempts end with ErrChanged.
+	if diskErr := r.DiskError(); diskErr != nil && errors.Is(err, causes.ErrChanged) {
+		err = fmt.Errorf("%w: %w: %w", err, causes.ErrBehind, diskErr)
+	}
+	return local.WithFreeSpace(r.Env, r.Config.Registry, err)
+}
+
+// logFailure logs a warning, unless one with the same reason was logged recently. It always logs the full error
+// at the level debug.
+func (r *Reporter) logFailure(key queue.Key, failure refs.Failure, wait time.Duration) {
+	ref := key.Ref()
+	explanation := failure.Cause
+	advice := explanation.GetMend()
+
 	displayed := any(explanation.GetSummary())
 	if explanation.GetCause() == cause.AgentError {
 		// The advice for this cause is to report a bug with the log, so the log needs the full error.
-		displayed = err
+		displayed = failure.Err
 	}
-	// GetMend is the advice on how to fix the cause.
-	warningKey := fmt.Sprint(explanation.GetCause(), displayed, explanation.GetMend())
-	if suppressed, shouldLog := r.warnings.allow(warningKey, time.Now()); shouldLog {
+
+	reason := fmt.Sprint(explanation.GetCause(), displayed, advice)
+	if suppressed, shouldLog := r.warnings.allow(reason, time.Now()); shouldLog {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", displayed,
-			"cause", explanation.GetCause(), "to_do", explanation.GetMend(), "attempts", failures, "retry_in", wait,
+			"cause", explanation.GetCause(), "to_do", advice, "attempts", failure.Attempts, "retry_in", wait,
 			"count", 1+suppressed)
 	}
-	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
-		"attempts", failures, "retry_in", wait)
+	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest,
+		"error", failure.Err, "attempts", failure.Attempts, "retry_in", wait)
+}
 
-	r.Counts.Failed(explanation.GetCause())
-	r.Events.Add("Warning", "Failed", ref.String(), explanation.GetSummary(), wording.Error(err))
-
-	// Have the Monitor check the registry at once if it may be down. That includes the first few answers 404
-	// or 401, which a proxy may give to everything while the registry restarts. The Monitor must notice that
-	// outage before the failures of this ref make a wave of a rollout fail.
-	mayBeProxy := errors.Is(err, registry.ErrNotFound) || errors.Is(err, registry.ErrUnauthorized)
-	isEarly := failures < states.FailedAttempts
-	mayBeRestarting := mayBeProxy && isEarly
-	if errors.Is(err, registry.ErrUnavailable) || mayBeRestarting {
-		r.Recheck.Set()
+// suggestsOutage reports whether a failure may mean that the registry is down.
+func suggestsOutage(failure refs.Failure) bool {
+	if errors.Is(failure.Err, registry.ErrUnavailable) {
+		return true
 	}
-
-	r.Refs.Fail(ref, failure)
-	if causes.SuggestsNoStorage(explanation) {
-		r.Refused.Set()
-	}
+	// A proxy may answer 404 or 401 to everything while the registry restarts, so the first few such answers count.
+	mayBeProxy := errors.Is(failure.Err, registry.ErrNotFound) || errors.Is(failure.Err, registry.ErrUnauthorized)
+	return mayBeProxy && failure.Attempts < states.FailedAttempts
 }
 
 const (

@@ -178,7 +178,7 @@ func (f *Follower) rewindOnChange(cursor *catalogCursor, snap *catalog.Snapshot)
 		cursor.resyncRead = 0
 		cursor.isReplaced = true
 		f.sweepCoversUpTo = pos.GetRevision()
-		f.Refs.ForgetOutOfTurn()
+		f.Refs.ForgetOutOfTurn() // The revisions that queueOrDefer has noted may be from the old catalog.
 	}
 
 	// The subscription now keeps other tags.
@@ -221,7 +221,7 @@ func (f *Follower) advance(cursor *catalogCursor, snap *catalog.Snapshot) {
 	if !isResyncing {
 		cursor.resyncRead = 0
 	}
-	if f.Config.Registry.Type != "none" {
+	if hasRegistry := f.Config.Registry.Type != "none"; hasRegistry {
 		cursor.resyncRead = f.queueSince(snap, max(cursor.handled, cursor.resyncRead))
 	}
 	if isResyncing {
@@ -229,7 +229,7 @@ func (f *Follower) advance(cursor *catalogCursor, snap *catalog.Snapshot) {
 	}
 
 	if cursor.isReplaced {
-		f.Refs.Retain(snap)
+		f.Refs.Retain(snap) // This forgets the refs that the new catalog lacks.
 		cursor.isReplaced = false
 	}
 	f.queueDeferred(snap)
@@ -250,7 +250,7 @@ func (f *Follower) queueSince(snap *catalog.Snapshot, revision uint64) uint64 {
 	queuesByRepository := desired.KeepsOnlySomeTags(snap)
 	for record := range snap.Since(revision) {
 		revision = record.GetRevision()
-		if snap.EpochOf(record) == "" {
+		if hasKnownEpoch := snap.EpochOf(record) != ""; !hasKnownEpoch {
 			continue // The catalog is not complete yet, or the record is about to be replaced.
 		}
 		changedRepos[record.GetRepository()] = true
@@ -300,7 +300,8 @@ const recentRecordAge = 10 * time.Minute
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	if refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG {
-		// The record is urgent, so it may overtake deferred records.
+		// The record is urgent, so it may overtake deferred records. Refs must know that its revision is then
+		// handled out of turn.
 		f.QueueRecord(snap, record)
 		f.Refs.NoteOutOfTurn(record.GetRevision())
 		return
@@ -371,15 +372,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changedRepos map[string]boo
 // Refs has the state that the site reports: Want makes a ref pending, and Dismiss makes it synced. Queue gives
 // the ref to a worker: Add does only that, and Renew also resets the ref's backoff.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
-	f.Refs.NoteFirstRecord(snap)
-	if f.Config.Headquarters() { // Only headquarters needs this time, to decide the order of pushes.
-		f.Refs.NoteSeen(record)
-	}
-	f.Refs.Supersede(record) // may end the delivery of the ref's previous record
-	if !catalog.Tombstone(record) {
-		// Reserve the repository's name in the registry, unless another repository already has that name.
-		f.Names.Claim(record.GetRepository())
-	}
+	f.noteArrival(snap, record)
 
 	ref := catalog.RefOf(record)
 	wanted := f.Desired.Project(record) // the record as it applies to this site's group
@@ -391,32 +384,29 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		f.Own.AwaitPublish(ref)
 	}
 
-	// The record is delivered if the store has its revision and its platforms, and if the content that is sent
-	// ahead of the tag has arrived (HasAhead). If the store fails, stored is empty, and the cases below leave
-	// the ref to a worker.
+	// If the store fails, stored is empty, and the cases below leave the ref to a worker.
 	stored, err := f.Refs.Stored(ref)
+	hasStoreFailed := err != nil
+	// The record is delivered if the store has its revision and its platforms, and if the content that is sent
+	// ahead of the tag has arrived (HasAhead).
 	isDelivered := stored.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && stored.HasPlatforms(wanted, f.Desired.Platforms)
 
-	// catalog.Optional means that a record has expired, so that it normally requires nothing. But if the record
-	// gives this group no image, wanted is an ordinary deletion. If the tag may then still exist here, the group
-	// may have missed a rollback, and the deletion must be carried out.
-	mayHaveMissedRollback := stored.TagMayExist() && !catalog.Optional(wanted)
 	switch {
 	case stored.Base == "" && f.Refs.HadImage(record, stored):
 		// This site has delivered nothing under the tag (Base is empty), and its group is frozen. So it must
 		// get the image that the group had.
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
-	case catalog.Optional(record) && !mayHaveMissedRollback:
-		// The record has expired, so nothing is delivered. But a worker must check what this site already has.
+	case isExpiredHere(record, wanted, stored):
+		// Nothing is delivered. But a worker must check what this site already has.
 		f.Refs.CancelDelivery(ref)
-		if err != nil || f.expiredNeedsWorker(snap, ref, stored, isDelivered) {
+		if hasStoreFailed || f.expiredNeedsWorker(snap, ref, stored, isDelivered) {
 			f.Queue.Renew(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
 	case !catalog.Tombstone(record) && !f.Desired.KeepsIn(snap, ref):
 		// The group does not keep the tag. If it was delivered here, a worker may have to remove it.
-		if stored.Known || err != nil {
+		if hasStoreFailed || stored.Known {
 			f.Queue.Add(queue.KeyOf(ref))
 		}
 		f.Refs.Dismiss(ref, wanted.GetRevision())
@@ -428,6 +418,32 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		// a worker must look for it.
 		f.Queue.Add(queue.KeyOf(ref))
 	}
+}
+
+// noteArrival does the bookkeeping for a record, whether or not its ref is then queued.
+func (f *Follower) noteArrival(snap *catalog.Snapshot, record *catalogv1.Record) {
+	f.Refs.NoteFirstRecord(snap)
+	if f.Config.Headquarters() {
+		// Only headquarters needs the time at which it saw the record, to decide the order of pushes.
+		f.Refs.NoteSeen(record)
+	}
+	f.Refs.Supersede(record) // may end the delivery of the ref's previous record
+	if !catalog.Tombstone(record) {
+		// Reserve the repository's name in the registry, unless another repository already has that name.
+		f.Names.Claim(record.GetRepository())
+	}
+}
+
+// isExpiredHere reports whether a record has expired, and so requires no change of its tag at this site. wanted is
+// the record as it applies to this site's group.
+func isExpiredHere(record, wanted *catalogv1.Record, stored refs.Stored) bool {
+	if !catalog.Optional(record) {
+		return false // The record has not expired.
+	}
+	// If the record gives this group no image, wanted is an ordinary deletion. If the tag may then still exist
+	// here, the group may have missed a rollback, and the deletion must be carried out.
+	mayHaveMissedRollback := !catalog.Optional(wanted) && stored.TagMayExist()
+	return !mayHaveMissedRollback
 }
 
 // expiredNeedsWorker reports whether a worker has something to do for a ref whose record has expired.

@@ -23,6 +23,8 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 	for {
 		if roster := f.Node.Roster(); !hasSameSources(last, roster) {
 			last = roster
+			// Tags are put oldest first, but failing refs have left that order. Let them rejoin it, and end
+			// their backoff.
 			f.Refs.RejoinOrder()
 			f.Queue.Hurry()
 			if !wait.Sleep(ctx, minHurryInterval) {
@@ -41,7 +43,7 @@ func (f *Follower) FollowRoster(ctx context.Context) {
 
 // hasSameSources reports whether two rosters name the same agents to fetch from and to publish through.
 func hasSameSources(x, y tree.Roster) bool {
-	// Root is the leader.
+	// Root is the leader, and Carrier is the member that fetches over the link to the parent group.
 	hasSameLeader := x.Root == y.Root && x.RootAddr == y.RootAddr
 	hasSameLink := x.Carrier == y.Carrier && x.Parent == y.Parent
 	return hasSameLeader && hasSameLink && slices.Equal(x.Members, y.Members) && slices.Equal(x.Parents, y.Parents)

@@ -28,7 +28,8 @@ type clusterWatch struct {
 }
 
 func (w *clusterWatch) update(ctx context.Context, f *Follower, snap *catalog.Snapshot) {
-	if f.FollowClusters == nil || slices.Equal(w.seen, snap.Clusters()) {
+	isWitness := f.FollowClusters == nil // A witness has no registry in which it could protect images.
+	if isWitness || slices.Equal(w.seen, snap.Clusters()) {
 		return
 	}
 	w.seen = snap.Clusters()
@@ -82,27 +83,42 @@ type deletionWatch struct {
 }
 
 func (w *deletionWatch) update(f *Follower, snap *catalog.Snapshot) {
-	isOwn := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site }
-	isToRestore := func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetRestore() }
-	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool { return isOwn(d) && d.GetHeld() && !d.GetRestore() })
+	w.queueRestores(f, snap)
+	w.reportHeld(f, snap)
+}
 
+// queueRestores queues each tag that an operator has ordered to be restored at this site, once for each order.
+func (w *deletionWatch) queueRestores(f *Follower, snap *catalog.Snapshot) {
+	isToRestore := func(d *catalogv1.Deletion) bool { return d.GetSite() == f.Config.Site && d.GetRestore() }
 	if snap.CountDeletions(isToRestore) == 0 {
 		w.queuedRestores = nil
-	} else if w.lastRestore != snap.LastRestore() {
-		restore := map[catalog.Ref]*catalogv1.Deletion{}
-		for d := range snap.AllDeletions() {
-			if !isToRestore(d) {
-				continue
-			}
-			ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-			restore[ref] = d
-			if w.queuedRestores[ref] != d {
-				f.Queue.Add(queue.KeyOf(ref))
-			}
-		}
-		w.lastRestore = snap.LastRestore()
-		w.queuedRestores = restore
+		return
 	}
+	if w.lastRestore == snap.LastRestore() {
+		return // No further restore was ordered.
+	}
+
+	restores := map[catalog.Ref]*catalogv1.Deletion{}
+	for d := range snap.AllDeletions() {
+		if !isToRestore(d) {
+			continue
+		}
+		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
+		restores[ref] = d
+		if wasQueued := w.queuedRestores[ref] == d; !wasQueued {
+			f.Queue.Add(queue.KeyOf(ref))
+		}
+	}
+	w.lastRestore = snap.LastRestore()
+	w.queuedRestores = restores
+}
+
+// reportHeld warns when deletions of this site begin to wait for approval, and requests a new report whenever
+// their number changes.
+func (w *deletionWatch) reportHeld(f *Follower, snap *catalog.Snapshot) {
+	held := snap.CountDeletions(func(d *catalogv1.Deletion) bool {
+		return d.GetSite() == f.Config.Site && d.GetHeld() && !d.GetRestore()
+	})
 
 	if held > 0 && w.heldCount == 0 {
 		f.Events.Warning("DeletionsHeld", "" /* ref */, "a live release or many tags vanished from this registry; their deletion "+

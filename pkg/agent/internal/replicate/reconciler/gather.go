@@ -109,15 +109,28 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 
 	facts.Distrusted = r.History.Distrusted(facts.ref, facts.state, observed)
 	facts.isUnconfirmed = r.History.IsFromBeforeLoss(facts.state) && facts.wanted.GetRevision() == facts.state.BaseRevision
-	facts.HadImage = observed == "" && r.Refs.HadImage(facts.record, facts.state)
 
 	r.gatherSubscription(facts, snap)
-	if facts.wanted != nil && observed == "" && facts.Drift.Deleted == "accept" {
+	if observed == "" {
+		r.gatherMissingTag(facts, snap)
+	}
+	r.gatherLapse(facts, snap)
+	if facts.Shared {
+		r.gatherSharing(facts, snap)
+	}
+}
+
+// gatherMissingTag adds the facts that decide whether a missing tag is put back, or counts as deleted.
+func (r *Reconciler) gatherMissingTag(facts *refFacts, snap *catalog.Snapshot) {
+	facts.HadImage = r.Refs.HadImage(facts.record, facts.state)
+
+	hasRecord := facts.wanted != nil
+	if hasRecord && facts.Drift.Deleted == "accept" {
 		r.gatherAcceptedDeletion(facts, snap)
 	}
 
 	// In shadow mode, a missing tag counts as deleted only with evidence, such as a notification.
-	if facts.Shadow && facts.wanted != nil && observed == "" {
+	if hasRecord && facts.Shadow {
 		const (
 			digestOptional = true  // a notification without a digest counts, too
 			digestRequired = false // the notification must have the digest of the record's image
@@ -125,15 +138,10 @@ func (r *Reconciler) gather(facts *refFacts, observed string) {
 		facts.DeletionReported = r.History.DeletionReported(facts.wanted, digestOptional)
 		facts.ImageDeleted = r.History.DeletionReported(facts.wanted, digestRequired)
 	}
-	if observed == "" && catalog.SignedDigest(facts.ref.Tag) != "" {
+
+	if isSignature := catalog.SignedDigest(facts.ref.Tag) != ""; isSignature {
 		// The error is ignored, since a failing store ends the attempt at another step.
 		facts.SignsHeld, _ = r.Deliverer.SignsHeld(facts.record)
-	}
-
-	r.gatherLapse(facts, snap)
-
-	if facts.Shared {
-		r.gatherSharing(facts, snap)
 	}
 }
 
@@ -169,6 +177,7 @@ func (r *Reconciler) gatherSubscription(facts *refFacts, snap *catalog.Snapshot)
 		facts.BaseRevision = anyDeliveredRevision
 	}
 
+	// A tag that is not kept may still have to stay, for example until the newer tags have arrived.
 	facts.Stays = facts.Unkept && facts.observed != "" && !r.mayTrim(snap, facts.record)
 }
 
@@ -223,20 +232,19 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 
 	case reconcile.IsIntact:
 		intact, err := r.History.IsIntact(ctx)
-		// Answer "no" also if Distrusted has changed since the facts were gathered. Another worker has then
-		// stored a loss of the registry, so the registry looks intact again, but the facts are outdated.
-		return intact && r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted, err
+		if err != nil || !intact {
+			return false, err
+		}
+		// If Distrusted has changed since the facts were gathered, another worker has stored a loss of the
+		// registry. The registry then looks intact again, but the facts are outdated.
+		areFactsCurrent := r.History.Distrusted(facts.ref, facts.state, facts.observed) == facts.Distrusted
+		return areFactsCurrent, nil
 
 	case reconcile.ChangedByUser:
-		// Two things prove that a user has changed the tag, because a restored backup would have neither: a
-		// later push, or the remaining content of a missing tag.
-		hasNewer, err := r.servesNewer(ctx, facts)
-		if hasNewer || err != nil || facts.observed != "" {
-			return hasNewer, err
-		}
-		return r.History.HasRemainingContent(ctx, facts.wanted)
+		return r.wasChangedByUser(ctx, facts)
 
 	case reconcile.LeftWithImage:
+		// The tag is a missing signature. It has left with its image if that image is missing, too.
 		has, err := HasManifest(ctx, r.Registry, facts.ref.Repository, catalog.SignedDigest(facts.ref.Tag))
 		return !has, err
 
@@ -251,6 +259,19 @@ func (r *Reconciler) answer(ctx context.Context, facts *refFacts, question recon
 		return len(unlisted) == 0, err
 	}
 	return false, fmt.Errorf("unknown question %d about %s", question, facts.ref)
+}
+
+// wasChangedByUser reports whether a user has changed a tag, and not the restore of a backup. Two things prove
+// that, because a backup would have neither: a later push, or the remaining content of a missing tag.
+func (r *Reconciler) wasChangedByUser(ctx context.Context, facts *refFacts) (bool, error) {
+	hasNewer, err := r.servesNewer(ctx, facts)
+	if err != nil || hasNewer {
+		return hasNewer, err
+	}
+	if facts.observed != "" {
+		return false, nil
+	}
+	return r.History.HasRemainingContent(ctx, facts.wanted)
 }
 
 // predatesTarget reports whether the image under a tag was pushed before the record's image. Such an image must
