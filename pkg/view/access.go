@@ -135,8 +135,8 @@ func (d Access) Text(style Style) string {
 
 // bindingsText returns the table of the bindings, or a sentence if there is nothing to list.
 func (d Access) bindingsText(style Style) string {
-	// The agent hides the names of other people from a caller who may not see them. So if no name is left, the
-	// caller has no role.
+	// A caller who may not view the whole table gets only their own bindings. If they have none, the agent
+	// sends one binding that names nobody.
 	namesAnybody := func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }
 	switch {
 	case len(d.Bindings) == 0 && len(d.Grants) > 0:

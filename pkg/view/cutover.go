@@ -28,15 +28,16 @@ type Cutover struct {
 	Masters []string `json:"masters,omitempty"`
 
 	// Undone means that the rule is responsible for its repositories again. The undo also enables the rule,
-	// unless Disabled is set. Disabled means that somebody had disabled the rule before the cutover. Together
-	// with Unchanged, it only means that the rule is disabled now.
-	Undone   bool `json:"undone"`
+	// unless Disabled is set.
+	Undone bool `json:"undone"`
+	// Disabled means that the rule is disabled after an undo. Unless Unchanged is set, the reason is that
+	// somebody had disabled it before the cutover.
 	Disabled bool `json:"disabled,omitempty"`
 	// Deleted means that Harbor does not have the rule. The undo has then only stopped fanout from delivering
 	// in its place.
 	Deleted bool `json:"deleted,omitempty"`
-	// Live lists the entries of Sites that are not in shadow mode. fanout still delivers to them after the
-	// undo of a deleted rule.
+	// Live lists the entries of Sites that are not in shadow mode, in which fanout delivers only in place of the
+	// rules that it has taken over. So fanout still delivers to them after the undo of a deleted rule.
 	Live []string `json:"live,omitempty"`
 	// Ended lists the repository patterns that an earlier rule of the same name sent, and that fanout no
 	// longer delivers.

@@ -69,37 +69,48 @@ func DeletionsOf(resp *adminv1.DeletionsResponse) Deletions {
 
 // Text returns a line for each deletion, and the commands if a decision is needed.
 func (d Deletions) Text(style Style) string {
-	var parts []string
-	switch {
-	case len(d.Deletions)+len(d.Subscriptions) == 0:
+	if len(d.Deletions)+len(d.Subscriptions) == 0 {
 		return "No deletions need a decision.\n"
-	case len(d.Deletions) == 0:
-		// There are only waiting subscriptions, which are listed below.
-	case d.Group == "":
-		parts = append(parts, d.headquartersText(style))
-	default:
-		var rows [][]cell
-		for _, x := range d.Deletions {
-			rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(x.Digest)})
-		}
-		parts = append(parts, table(style, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows))
 	}
 
-	for i, w := range d.Subscriptions {
-		if i == maxTodos {
-			moreGroups := Plural(len(d.Subscriptions)-i, "more group")
-			parts = append(parts, "The subscription also waits in "+moreGroups+"; -o yaml lists all.\n")
-			break
+	var parts []string
+	if len(d.Deletions) > 0 {
+		if isAtHeadquarters := d.Group == ""; isAtHeadquarters {
+			parts = append(parts, d.headquartersText(style))
+		} else {
+			parts = append(parts, d.groupText(style))
 		}
+	}
+	parts = append(parts, d.subscriptionParagraphs()...)
+	return strings.Join(parts, "\n")
+}
 
+// groupText lists the tags that a change of the subscription would remove in a group below headquarters.
+func (d Deletions) groupText(style Style) string {
+	var rows [][]cell
+	for _, x := range d.Deletions {
+		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(x.Digest)})
+	}
+	return table(style, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows)
+}
+
+// subscriptionParagraphs returns a paragraph for each of the first maxTodos waiting subscriptions, and one that
+// counts the others.
+func (d Deletions) subscriptionParagraphs() (paragraphs []string) {
+	for _, w := range d.Subscriptions[:min(len(d.Subscriptions), maxTodos)] {
 		text := "In " + w.Group + ", " + w.Summary + ".\n"
+		// The document lists only the tags of its own group.
 		if w.Group != d.Group {
 			text += "To list the tags, run: fanoutctl deletions list --group " + w.Group + "\n"
 		}
-		parts = append(parts, text+"To decide, "+w.Mend+".\n")
+		paragraphs = append(paragraphs, text+"To decide, "+w.Mend+".\n")
 	}
 
-	return strings.Join(parts, "\n")
+	if more := len(d.Subscriptions) - maxTodos; more > 0 {
+		moreGroups := Plural(more, "more group")
+		paragraphs = append(paragraphs, "The subscription also waits in "+moreGroups+"; -o yaml lists all.\n")
+	}
+	return paragraphs
 }
 
 // headquartersText lists the tags that were deleted from registries of headquarters, and the commands that

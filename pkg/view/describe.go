@@ -138,41 +138,22 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 		Notes:         append([]string{}, resp.GetNotes()...),
 	}
 
-	convertGroups := func(list []*adminv1.TreeGroup) *[]Group {
-		all := TreeOf(&adminv1.TreeResponse{Groups: list}).Groups
-		return &all
-	}
+	// Several parts are converted by the functions of other commands, and so are wrapped in their responses.
 	if g := resp.GetGroup(); g != nil {
-		doc.Group = &(*convertGroups([]*adminv1.TreeGroup{g}))[0]
+		tree := TreeOf(&adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{g}})
+		doc.Group = &tree.Groups[0]
 		doc.sharedRegistries = sharedRegistriesOf(g)
 	}
 
 	switch resp.GetKind() {
 	case "group":
-		doc.Subscription = subscriptionsOf(resp.GetDemand(), resp.GetKeep(), resp.GetKeepRule())
-		parents := append([]string{}, resp.GetParents()...)
-		fallbacks := append([]string{}, resp.GetFallbackParents()...)
-		doc.Parents = &parents
-		doc.FallbackParents = &fallbacks
-		doc.Children = convertGroups(resp.GetChildren())
-		for _, v := range resp.GetValues() {
-			doc.Settings = append(doc.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
-		}
+		doc.addGroupDetails(resp)
 	case "site":
 		pending := PendingOf(resp.GetPending()).Refs
 		doc.Pending = &pending
 		doc.PendingTotal = resp.GetPending().GetRefsTotal()
 	case "ref":
-		sites := SitesOf(resp.GetSites())
-		doc.Sites = &sites
-		if rec := resp.GetRecord(); rec != nil {
-			doc.Record = recordOf(rec)
-			// Shown is the record as the answering agent's group serves it.
-			doc.Record.useServedImage(resp.GetShown())
-		}
-		if p := resp.GetPolicy(); p != nil {
-			doc.Policy = &PoliciesOf([]*catalogv1.Policy{p}).Policies[0]
-		}
+		doc.addRefDetails(resp)
 	}
 
 	for _, x := range resp.GetRollouts() {
@@ -192,6 +173,38 @@ func DescribeOf(resp *adminv1.DescribeResponse) Describe {
 	doc.Platforms = resp.GetPlatforms()
 
 	return doc
+}
+
+// addGroupDetails sets the keys that only the description of a group has.
+func (d *Describe) addGroupDetails(resp *adminv1.DescribeResponse) {
+	d.Subscription = subscriptionsOf(resp.GetDemand(), resp.GetKeep(), resp.GetKeepRule())
+
+	parents := append([]string{}, resp.GetParents()...)
+	fallbacks := append([]string{}, resp.GetFallbackParents()...)
+	children := TreeOf(&adminv1.TreeResponse{Groups: resp.GetChildren()}).Groups
+	d.Parents = &parents
+	d.FallbackParents = &fallbacks
+	d.Children = &children
+
+	for _, v := range resp.GetValues() {
+		d.Settings = append(d.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
+	}
+}
+
+// addRefDetails sets the keys that only the description of a ref has.
+func (d *Describe) addRefDetails(resp *adminv1.DescribeResponse) {
+	sites := SitesOf(resp.GetSites())
+	d.Sites = &sites
+
+	if rec := resp.GetRecord(); rec != nil {
+		d.Record = recordOf(rec)
+		// Shown is the record as the answering agent's group serves it.
+		d.Record.useServedImage(resp.GetShown())
+	}
+	if p := resp.GetPolicy(); p != nil {
+		policies := PoliciesOf([]*catalogv1.Policy{p}).Policies
+		d.Policy = &policies[0]
+	}
 }
 
 // subscriptionsOf converts the subscription of a group:

@@ -115,35 +115,9 @@ func (d Describe) writeGroup(out *detailsWriter) {
 		out.writeLine("Shared registry", members)
 	}
 
-	switch {
-	case group.Parent != "":
-		label := "Attached to"
-		// Silent would count an empty state as no contact, so exclude that state.
-		isSilent := group.State != "" && states.Site(group.State).IsSilent() && !group.Answers
-		if isSilent {
-			label = "Was attached to"
-		}
-		out.writeLine(label, group.Parent)
-	case group.DetachedSince != nil:
-		out.writeLine("Attached to", "no parent since "+timeText(group.DetachedSince))
-	}
-	if d.Parents != nil {
-		out.writeList("Parents:", *d.Parents)
-		out.writeList("Fallback parents:", *d.FallbackParents)
-	}
+	d.writeParents(out)
 	out.writeLine("Last contact", ago(d.AsOf, group.LastContact))
-
-	if sub := d.Subscription; sub != nil {
-		out.writeList("Subscription:", sub.repositoryLines())
-		if lines := sub.tagLines(); len(lines) > 0 {
-			out.writeList("Tags:", lines)
-		}
-		unit := "tag"
-		if sub.KeepsImages {
-			unit = "image"
-		}
-		out.writeLine("Keeps", keepText(sub.Keep, unit))
-	}
+	d.writeSubscription(out)
 
 	var labels []string
 	for _, k := range slices.Sorted(maps.Keys(group.Labels)) {
@@ -163,6 +137,46 @@ func (d Describe) writeGroup(out *detailsWriter) {
 		children := Picture{Tree: Tree{AsOf: d.AsOf, Groups: *d.Children}}
 		out.writeSection("Attached groups", children.table(out.style))
 	}
+}
+
+// writeParents writes to which parent the group is attached, and the addresses of its parents. d.Group must not
+// be nil.
+func (d Describe) writeParents(out *detailsWriter) {
+	group := d.Group
+	// IsSilent is also true for an empty state, but that does not show a loss of contact.
+	isSilent := group.State != "" && states.Site(group.State).IsSilent()
+	hasLostContact := isSilent && !group.Answers
+
+	switch {
+	case group.Parent != "" && hasLostContact:
+		out.writeLine("Was attached to", group.Parent)
+	case group.Parent != "":
+		out.writeLine("Attached to", group.Parent)
+	case group.DetachedSince != nil:
+		out.writeLine("Attached to", "no parent since "+timeText(group.DetachedSince))
+	}
+
+	// Both lists are set together.
+	if d.Parents != nil {
+		out.writeList("Parents:", *d.Parents)
+		out.writeList("Fallback parents:", *d.FallbackParents)
+	}
+}
+
+// writeSubscription writes which repositories and tags the group gets.
+func (d Describe) writeSubscription(out *detailsWriter) {
+	sub := d.Subscription
+	if sub == nil {
+		return
+	}
+
+	out.writeList("Subscription:", sub.repositoryLines())
+	out.writeList("Tags:", sub.tagLines())
+	unit := "tag"
+	if sub.KeepsImages {
+		unit = "image"
+	}
+	out.writeLine("Keeps", keepText(sub.Keep, unit))
 }
 
 // writeVoters writes a table of the group's raft members, with the number of votes that a majority needs.
@@ -305,16 +319,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 
 	out.writeLine("Role", d.siteRoleText(member))
 	out.writeState(member.State, strings.Join(member.remarks(d.AsOf), "; "), member.Revision, member.Lag, member.LagSeconds)
-
-	// Mend is the fix that the site itself reports. Add the fixes of the problems that are derived from its
-	// report.
-	fixes := nonEmpty(member.Mend)
-	for _, p := range problem.OfSite(member.facts(), group.Group, d.AsOf) {
-		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
-			fixes = append(fixes, fix)
-		}
-	}
-	out.writeList("Fix:", fixes)
+	out.writeList("Fix:", d.siteFixes(member))
 
 	registry := member.Registry
 	if member.RegistryType != "" {
@@ -339,19 +344,44 @@ func (d Describe) writeSite(out *detailsWriter) {
 	}
 	out.writeLine("Certificate", untilText(d.AsOf, member.CertificateExpires))
 	out.writeLine("Agent disk", disksText(member))
-	switch {
-	case member.Stale && member.BytesLeft > 0:
-		out.writeLine("Bytes left", "unknown; "+Bytes(member.BytesLeft)+" in its last report")
-	case member.BytesLeft > 0:
-		progress := append([]string{Bytes(member.BytesLeft)}, nonEmpty(rateText(member.Rate))...)
-		progress = append(progress, nonEmpty(etaText(member.EtaSeconds))...)
-		out.writeLine("Bytes left", strings.TrimSpace(strings.Join(progress, ", ")))
-	}
+	out.writeLine("Bytes left", remainingTransferText(member))
 
 	d.writeTransfers(out)
 	if d.Pending != nil {
 		d.writePending(out, member)
 	}
+}
+
+// siteFixes returns the fix that a site itself reports (Mend), followed by the fixes of the problems that are
+// derived from its report. d.Group must not be nil.
+func (d Describe) siteFixes(member Member) []string {
+	fixes := nonEmpty(member.Mend)
+	for _, p := range problem.OfSite(member.facts(), d.Group.Group, d.AsOf) {
+		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
+			fixes = append(fixes, fix)
+		}
+	}
+	return fixes
+}
+
+// remainingTransferText describes how many bytes a site must still fetch, with the rate and the remaining time
+// if they are known. It returns "" if there are no such bytes.
+func remainingTransferText(member Member) string {
+	if member.BytesLeft <= 0 {
+		return ""
+	}
+	if member.Stale {
+		return "unknown; " + Bytes(member.BytesLeft) + " in its last report"
+	}
+
+	parts := []string{Bytes(member.BytesLeft)}
+	if rate := rateText(member.Rate); rate != "" {
+		parts = append(parts, rate)
+	}
+	if eta := etaText(member.EtaSeconds); eta != "" {
+		parts = append(parts, eta)
+	}
+	return strings.TrimSpace(strings.Join(parts, ", "))
 }
 
 // siteRoleText names the role that the described site has in its group. d.Group must not be nil.
@@ -495,7 +525,8 @@ func (d Describe) writeRef(out *detailsWriter) {
 	published := strings.TrimSpace(timeText(rec.PublishedAt) + " by " + cmp.Or(rec.PublishedBy, "an unknown user"))
 	// Name the origin, the site whose registry had the push, even if it is unknown. The exception is a record
 	// that a rollout published without an origin.
-	if rec.Origin != "" || catalog.RolloutOfPublisher(rec.PublishedBy) == "" {
+	isFromRollout := catalog.RolloutOfPublisher(rec.PublishedBy) != ""
+	if rec.Origin != "" || !isFromRollout {
 		published += " at " + cmp.Or(rec.Origin, "an unknown site")
 	}
 	out.writeLine("Published", published)

@@ -156,37 +156,43 @@ func (d Diff) catalogsText(a, b string, witnesses []string) string {
 // Text reports whether the sites are equal. If they are not, it adds a table with two rows for each ref that
 // differs.
 func (d Diff) Text(s Style) string {
-	label := func(x DiffSide) string { return fmt.Sprintf("%s (revision %d)", Clean(x.Site), x.Revision) }
-	witnesses := d.witnesses()
+	text := d.summaryText()
+	if d.Equal || len(d.Refs) == 0 {
+		return text
+	}
+	return text + "\n" + d.table(s)
+}
 
-	if len(witnesses) > 0 {
-		text := d.catalogsText(label(d.A), label(d.B), witnesses)
-		if d.Equal || len(d.Refs) == 0 {
-			return text
-		}
-		return text + "\n" + d.table(s)
+// summaryText says whether the sites are equal, and what was compared.
+func (d Diff) summaryText() string {
+	a := d.A.label()
+	b := d.B.label()
+	if witnesses := d.witnesses(); len(witnesses) > 0 {
+		return d.catalogsText(a, b, witnesses)
 	}
 
 	if d.Equal {
 		return fmt.Sprintf("%s and %s are equal: %s compared, with the same digests and referrers in both catalogs and registries\n",
-			label(d.A), label(d.B), Plural(int(d.A.Refs), "ref")) +
+			a, b, Plural(int(d.A.Refs), "ref")) +
 			"Manifests and blobs were not checked; to check them, run: fanoutctl verify SITE\n"
 	}
 
-	// View is a digest over a site's catalog, and Shown is one over what its registry serves.
-	verdict := func(subject string, equal bool) string {
-		if equal {
-			return subject + " are equal"
-		}
-		return subject + " differ"
+	catalogs := comparisonText("their catalogs", d.A.View == d.B.View)
+	registries := comparisonText("the tags and referrers in their registries", d.A.Shown == d.B.Shown)
+	return fmt.Sprintf("%s and %s differ: %s, %s\n", a, b, catalogs, registries)
+}
+
+// label returns the name of the site with its revision.
+func (side DiffSide) label() string {
+	return fmt.Sprintf("%s (revision %d)", Clean(side.Site), side.Revision)
+}
+
+// comparisonText says that the things in subject are equal, or that they differ.
+func comparisonText(subject string, equal bool) string {
+	if equal {
+		return subject + " are equal"
 	}
-	text := fmt.Sprintf("%s and %s differ: %s, %s\n", label(d.A), label(d.B),
-		verdict("their catalogs", d.A.View == d.B.View),
-		verdict("the tags and referrers in their registries", d.A.Shown == d.B.Shown))
-	if len(d.Refs) == 0 {
-		return text
-	}
-	return text + "\n" + d.table(s)
+	return subject + " differ"
 }
 
 // table returns a table with two rows for each ref that differs, one for each site.

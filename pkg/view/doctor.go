@@ -122,12 +122,14 @@ func (d *Doctor) Text(style Style) string {
 		return "Nothing was checked.\n"
 	}
 
-	notOK, passed := triage(checks, siteCheck.concern)
+	// triage puts the most urgent checks first, and sets apart those that need no attention.
+	notOK, passed := triage(checks, func(c siteCheck) concern { return c.concern() })
 	advice := findingsText(style, findingsOf(notOK))
 	if !style.Fold {
 		return table(style, []string{"SITE", "CHECK", "STATE", "DETAIL"}, rows) + "\n" + advice
 	}
 
+	// foldedText takes the state of each hidden row, and returns a line that counts them, or "" for none.
 	passedStates := slices.Repeat([]string{CheckOK}, len(passed))
 	passedText := cmp.Or(foldedText("check", passedStates, false /* hasDisplayedRows */), "no check is ok.\n")
 	return "Checked " + Plural(len(d.Sites), "site") + ": " + passedText + "\n" + advice
@@ -189,8 +191,9 @@ func findingsText(style Style, findings []finding) string {
 	for i, f := range findings {
 		what := " at " + strings.Join(f.sites, ", ") + " (" + f.Name + "): " + f.Detail
 		text += style.paint(checkColor(f.State), f.label()) + Clean(what) + "\n"
-		if i+1 < len(findings) && f.sharesFix(findings[i+1].Check) {
-			continue
+		nextHasSameFix := i+1 < len(findings) && f.sharesFix(findings[i+1].Check)
+		if nextHasSameFix {
+			continue // the paragraph goes on
 		}
 
 		if f.Mend != "" {

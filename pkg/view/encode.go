@@ -61,7 +61,8 @@ func YAML(w io.Writer, doc any) error {
 	return err
 }
 
-// marshal encodes a document as one line of JSON. Like Clean, it writes the refs of pins as REPOSITORY@DIGEST.
+// marshal encodes a document as one line of JSON. A pin is an image that is published by its digest, under an
+// internal tag. marshal writes its ref as users know it: REPOSITORY@DIGEST.
 func marshal(doc any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -80,35 +81,40 @@ func nextYAMLNode(dec *json.Decoder) (*yaml.Node, error) {
 		return nil, err
 	}
 
-	scalar := func(tag, value string) (*yaml.Node, error) {
-		return &yaml.Node{Kind: yaml.ScalarNode, Tag: tag, Value: value}, nil
-	}
 	switch v := tok.(type) {
 	case json.Delim:
-		n := &yaml.Node{Kind: yaml.MappingNode, Tag: "!!map"}
 		if v == '[' {
-			n = &yaml.Node{Kind: yaml.SequenceNode, Tag: "!!seq"}
+			return readChildren(dec, &yaml.Node{Kind: yaml.SequenceNode, Tag: "!!seq"})
 		}
-		// The decoder returns the keys of an object as string tokens, so keys and values alternate, as YAML requires.
-		for dec.More() {
-			child, err := nextYAMLNode(dec)
-			if err != nil {
-				return nil, err
-			}
-			n.Content = append(n.Content, child)
-		}
-		_, err := dec.Token() // Consume the closing bracket.
-		return n, err
+		return readChildren(dec, &yaml.Node{Kind: yaml.MappingNode, Tag: "!!map"})
 	case string:
 		return textfile.TextNode(v), nil
 	case json.Number:
 		if bytes.ContainsAny([]byte(v), ".eE") {
-			return scalar("!!float", v.String())
+			return scalarNode("!!float", v.String()), nil
 		}
-		return scalar("!!int", v.String())
+		return scalarNode("!!int", v.String()), nil
 	case bool:
-		return scalar("!!bool", fmt.Sprint(v))
+		return scalarNode("!!bool", fmt.Sprint(v)), nil
 	default:
-		return scalar("!!null", "null")
+		return scalarNode("!!null", "null"), nil
 	}
+}
+
+// readChildren reads the rest of a JSON array or object into parent, and returns parent. The decoder returns
+// the keys of an object as strings, so keys and values alternate, as a YAML mapping requires.
+func readChildren(dec *json.Decoder, parent *yaml.Node) (*yaml.Node, error) {
+	for dec.More() {
+		child, err := nextYAMLNode(dec)
+		if err != nil {
+			return nil, err
+		}
+		parent.Content = append(parent.Content, child)
+	}
+	_, err := dec.Token() // Consume the closing bracket.
+	return parent, err
+}
+
+func scalarNode(tag, value string) *yaml.Node {
+	return &yaml.Node{Kind: yaml.ScalarNode, Tag: tag, Value: value}
 }

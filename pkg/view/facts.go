@@ -34,6 +34,7 @@ func factsOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 	if c := tree.CutOff; c != nil {
 		facts.Tree.CutOff = &treev1.CutOff{Group: c.Group, Since: timestampOrNil(c.Since)}
 	}
+	// arrange returns the groups in the order in which the tree displays them.
 	for _, at := range tree.arrange() {
 		facts.Tree.Groups = append(facts.Tree.Groups, at.group.facts())
 	}
@@ -188,15 +189,21 @@ func (m Member) facts() *adminv1.TreeMember {
 		}
 	}
 
-	if m.TakenOverRepositories != nil {
-		facts.Shadow = &treev1.Shadow{Repositories: *m.TakenOverRepositories}
-	} else if m.Mode != "" {
-		// Mode is set only in shadow mode. Older agents report only the replication rules of Harbor that they
-		// have taken over, and not their repositories.
-		facts.Shadow = &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
-	}
-
+	facts.Shadow = m.shadowFacts()
 	return facts
+}
+
+// shadowFacts describes what a member in shadow mode has taken over from the replication rules of Harbor. It
+// returns nil for any other member.
+func (m Member) shadowFacts() *treev1.Shadow {
+	if m.TakenOverRepositories != nil {
+		return &treev1.Shadow{Repositories: *m.TakenOverRepositories}
+	}
+	// An older agent reports only the rules, and not their repositories.
+	if isInShadowMode := m.Mode != ""; isInShadowMode {
+		return &treev1.Shadow{TakenOver: nonEmpty(m.TakenOver)}
+	}
+	return nil
 }
 
 // conditionsOf converts the conditions of a site or a group back to messages. causes can be nil.

@@ -40,19 +40,28 @@ func triage[T any](list []T, concernOf func(T) concern) (displayed, hidden []T) 
 	list = slices.Clone(list)
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(concernOf(a), concernOf(b)) })
 
-	// The list is sorted, so the displayed rows are its beginning. Find where they end.
-	displayedCount := 0
-	for i, row := range list {
-		level := concernOf(row)
-		isUnhealthy := level < concernBusy
-		isLastOfLevel := i == len(list)-1 || concernOf(list[i+1]) != level
-		wholeLevelFits := isLastOfLevel && i < maxUnfoldedRows
-		displaysHealthyLevel := wholeLevelFits && level < concernNone
-		if isUnhealthy || displaysHealthyLevel {
-			displayedCount = i + 1
+	var unhealthy, busy, idle int
+	for _, row := range list {
+		switch level := concernOf(row); {
+		case level < concernBusy:
+			unhealthy++
+		case level == concernBusy:
+			busy++
+		case level == concernIdle:
+			idle++
 		}
 	}
 
+	displayedCount := unhealthy
+	switch {
+	case unhealthy+busy+idle <= maxUnfoldedRows:
+		displayedCount = unhealthy + busy + idle
+	case unhealthy+busy <= maxUnfoldedRows:
+		displayedCount = unhealthy + busy
+	}
+
+	// The list is sorted, so the displayed rows are its beginning. Their capacity is limited, so that appending
+	// to them does not overwrite the hidden rows.
 	return list[:displayedCount:displayedCount], list[displayedCount:]
 }
 
