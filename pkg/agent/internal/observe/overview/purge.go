@@ -34,15 +34,9 @@ func (o *Overview) DescribePurge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 		}
 	}
 
-	// List the other refs that still have one of the images, either for all groups or in a release, which is
-	// an image for only some groups.
-	isPurged := func(release *catalogv1.Release) bool {
-		return slices.Contains(resp.Purged, release.GetTarget().GetDigest())
-	}
+	// List the other refs that still have one of the images.
 	for other := range o.Node.Catalog().Mentioning(resp.Purged...) {
-		hasPurgedImage := slices.Contains(resp.Purged, catalog.TagDigest(other)) ||
-			slices.ContainsFunc(other.GetReleases(), isPurged)
-		if !hasPurgedImage {
+		if !pointsToAny(other, resp.Purged) {
 			continue
 		}
 		if other.GetRepository() != ref.Repository {
@@ -52,6 +46,17 @@ func (o *Overview) DescribePurge(rec *catalogv1.Record) *adminv1.PurgeResponse {
 		}
 	}
 	return resp
+}
+
+// pointsToAny reports whether the tag of a record points to one of the digests, either for all groups or in a
+// release, which is an image for only some groups.
+func pointsToAny(rec *catalogv1.Record, digests []string) bool {
+	if slices.Contains(digests, catalog.TagDigest(rec)) {
+		return true
+	}
+	return slices.ContainsFunc(rec.GetReleases(), func(release *catalogv1.Release) bool {
+		return slices.Contains(digests, release.GetTarget().GetDigest())
+	})
 }
 
 // SharedParts describes the other images that share a manifest with the images of a record, such as the
@@ -69,11 +74,13 @@ type SharedParts struct {
 // have a whole image, since DescribePurge lists them. It reads the whole catalog. Call it before the purge,
 // which removes the manifests from the cache.
 func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
+	// parts has the digests of all manifests of these images: their own, and those of their children.
 	var images, parts []string
 	for _, t := range catalog.Images(rec) {
 		digest := t.Descriptor.GetDigest()
 		images = append(images, digest)
-		parts = slices.Concat(parts, []string{digest}, o.Refs.Children(digest))
+		parts = append(parts, digest)
+		parts = append(parts, o.Refs.Children(digest)...)
 	}
 
 	isImage := func(t catalog.Target) bool { return slices.Contains(images, t.Descriptor.GetDigest()) }
@@ -89,6 +96,7 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 		}
 		switch {
 		case len(common) == 0:
+			continue
 		case other.GetRepository() != rec.GetRepository():
 			shared.Elsewhere = append(shared.Elsewhere, displayRef(catalog.RefOf(other)))
 		default:
@@ -103,31 +111,35 @@ func (o *Overview) SharedParts(rec *catalogv1.Record) (shared SharedParts) {
 }
 
 // manifestsAmong returns those of the digests that belong to image, which is an image of rec. A digest belongs
-// to it if it is the image's own, or that of a child in the image's index. The children come from the record or,
-// if the record does not list them, from the cache.
+// to it if it is the image's own, or that of a child in the image's index.
 func (o *Overview) manifestsAmong(digests []string, rec *catalogv1.Record, image *catalogv1.Descriptor) (found []string) {
-	// Compare by prefix, because a record stores only the first digits of the digests of an index and of its
-	// children.
-	matches := func(digest, short string) bool {
-		return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
+	children := o.childrenOf(rec, image)
+	for _, digest := range digests {
+		isChild := slices.ContainsFunc(children, func(child string) bool { return digestBeginsWith(digest, child) })
+		if digest == image.GetDigest() || isChild {
+			found = append(found, digest)
+		}
 	}
+	return found
+}
 
-	var children []string
+// childrenOf returns the digests of the children of an image of rec, if that image is an index. They come from the
+// record, which has only their first digits. If the record does not list them, they come from the cache.
+func (o *Overview) childrenOf(rec *catalogv1.Record, image *catalogv1.Descriptor) (children []string) {
 	for _, index := range rec.GetLifecycle().GetIndexes() {
-		if matches(image.GetDigest(), index.GetDigest()) {
+		if digestBeginsWith(image.GetDigest(), index.GetDigest()) { // the index's digest is shortened, too
 			children = index.GetChildren()
 		}
 	}
 	if children == nil && desired.IsIndex(image) {
-		children = o.Refs.Children(image.GetDigest())
+		return o.Refs.Children(image.GetDigest())
 	}
+	return children
+}
 
-	for _, d := range digests {
-		if d == image.GetDigest() || slices.ContainsFunc(children, func(child string) bool { return matches(d, child) }) {
-			found = append(found, d)
-		}
-	}
-	return found
+// digestBeginsWith reports whether short is the digest, or its first digits. Either may lack the prefix "sha256:".
+func digestBeginsWith(digest, short string) bool {
+	return strings.HasPrefix(strings.TrimPrefix(digest, "sha256:"), strings.TrimPrefix(short, "sha256:"))
 }
 
 // displayRef returns a ref as people write it. A pin is written as REPOSITORY@DIGEST.

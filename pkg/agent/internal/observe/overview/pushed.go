@@ -19,6 +19,7 @@ import (
 // A person may ask for an image right after pushing it, before the agent has noticed the push. So the
 // functions in this file ask the registries of headquarters. Each site answers with a receipt, in which Shown
 // is the digest that its registry serves now, and Digest and Revision describe what its agent last delivered.
+
 const (
 	// publishWait limits the wait for the publication of pushes that were found in a registry.
 	publishWait = 3 * time.Second
@@ -61,6 +62,7 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 		return nil, "", o.unknownRefWithReceipts(o.Node.Health(), ref, receipts)
 	}
 
+	// A push needs no note if the reason why it is not published is known.
 	for site, r := range receipts {
 		if o.isNewPush(after, r) && o.whyNotInCatalog(ref) == "" {
 			note = fmt.Sprintf("the registry of %s shows %s now, which is not published yet", site, digests.Short(r.Shown))
@@ -73,10 +75,24 @@ func (o *Overview) FindNewest(ctx context.Context, ref catalog.Ref) (rec *catalo
 // are published. Below headquarters, it finds nothing.
 func (o *Overview) AwaitNewPushes(ctx context.Context, repository string) {
 	before := o.Node.Catalog()
+
+	var refs []catalog.Ref
+	for _, r := range o.askForPushes(ctx, repository) {
+		ref, err := catalog.ParseRef(r.Ref)
+		if err == nil && ref.Repository == repository && o.isNewPush(before, r) {
+			refs = append(refs, ref)
+		}
+	}
+	o.awaitPublished(ctx, before, refs)
+}
+
+// askForPushes asks all registries of headquarters at once about a repository. Each site answers with receipts for
+// the tags that may have a new push, which it chooses with tagsToAsk.
+func (o *Overview) askForPushes(ctx context.Context, repository string) []trust.Receipt {
 	sites := o.sitesToAskForPushes()
 	found := make([][]trust.Receipt, len(sites))
 	var wg sync.WaitGroup
-	askCtx, cancel := context.WithTimeout(ctx, siteTimeout)
+	ctx, cancel := context.WithTimeout(ctx, siteTimeout)
 	defer cancel()
 
 	for i, h := range sites {
@@ -86,34 +102,29 @@ func (o *Overview) AwaitNewPushes(ctx context.Context, repository string) {
 		}
 		wg.Go(func() {
 			// The error is ignored: a site that can't be asked contributes no pushes.
-			found[i], _ = o.askServed(askCtx, h.GetGroup(), h.GetSite(), []string{repository})
+			found[i], _ = o.askServed(ctx, h.GetGroup(), h.GetSite(), []string{repository})
 		})
 	}
 	wg.Wait()
-
-	var refs []catalog.Ref
-	for _, r := range slices.Concat(found...) {
-		ref, err := catalog.ParseRef(r.Ref)
-		if err == nil && ref.Repository == repository && o.isNewPush(before, r) {
-			refs = append(refs, ref)
-		}
-	}
-	o.awaitPublished(ctx, before, refs)
+	return slices.Concat(found...)
 }
 
 // isNewPush reports whether a receipt from a site of headquarters reveals a push that is not in snap.
 func (o *Overview) isNewPush(snap *catalog.Snapshot, r trust.Receipt) bool {
 	ref, err := catalog.ParseRef(r.Ref)
-
-	// There is no push if the registry lacks the tag (Shown is empty), or if its difference from the catalog
-	// is already known and is left on purpose (Accepted).
-	if err != nil || r.Shown == "" || r.Accepted {
+	if err != nil {
 		return false
+	}
+	if r.Shown == "" {
+		return false // the registry lacks the tag
+	}
+	if r.Accepted {
+		return false // the difference from the catalog is known, and is left on purpose
 	}
 
 	rec, _ := snap.Get(ref)
 	if r.Shown == catalog.ShownBy(rec, o.Config.Group) {
-		return false
+		return false // the registry serves what the record asks for
 	}
 
 	// The registry also differs from the catalog while it serves the image that its agent delivered for an earlier
@@ -154,7 +165,7 @@ func (o *Overview) sitesToAskForPushes() (sites []*treev1.SiteHealth) {
 	}
 
 	for _, h := range o.Node.Health().Sites {
-		if h.GetGroup() == o.Config.Group && h.GetRegistryType() != "none" && !IsSilent(h) {
+		if h.GetGroup() == o.Config.Group && !isWitness(h) && !IsSilent(h) {
 			sites = append(sites, h)
 		}
 	}
@@ -191,24 +202,14 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 	}
 
 	snap := o.Node.Catalog()
-
 	for tag, err := range o.Registry.Tags(ctx, repository) {
 		if errors.Is(err, registry.ErrNotFound) {
-			break
+			break // the registry has no such repository
 		}
 		if err != nil {
 			return nil, err
 		}
-
-		ref := catalog.Ref{Repository: repository, Tag: tag}
-		rec, _ := snap.Get(ref)
-		_, isFallback := registry.IsFallbackTag(tag)
-		isSpecialTag := isFallback || registry.IsHoldTag(tag) || catalog.PinnedDigest(tag) != ""
-		if catalog.TagDigest(rec) != "" || isSpecialTag {
-			continue
-		}
-		existedBeforeAgent := o.History.DescribeExisting(ref) != ""
-		if !existedBeforeAgent {
+		if ref := (catalog.Ref{Repository: repository, Tag: tag}); o.isNewTag(snap, ref) {
 			refs = append(refs, ref)
 		}
 	}
@@ -225,4 +226,21 @@ func (o *Overview) tagsToAsk(ctx context.Context, repository string) (refs []cat
 		}
 	}
 	return refs, nil
+}
+
+// isNewTag reports whether a tag in this site's registry may be a user's push that the catalog lacks.
+func (o *Overview) isNewTag(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	if rec, _ := snap.Get(ref); catalog.TagDigest(rec) != "" {
+		return false // it is published
+	}
+
+	// Some tags are only bookkeeping: a fallback tag lists the referrers of an image, and the agent creates the tags
+	// of holds and pins.
+	_, isFallback := registry.IsFallbackTag(ref.Tag)
+	if isFallback || registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" {
+		return false
+	}
+
+	existedBeforeAgent := o.History.DescribeExisting(ref) != ""
+	return !existedBeforeAgent
 }

@@ -61,7 +61,7 @@ func (o *Overview) askServed(ctx context.Context, group, site string, refs []str
 	}
 
 	if o.Identity == nil {
-		return rollout.Receipts(resp), nil
+		return rollout.Receipts(resp), nil // without TLS, the answer is not signed
 	}
 	return rollout.ReadReceipts(o.Identity.VerifySigned, group, site, nonce, resp)
 }
@@ -73,8 +73,9 @@ func (o *Overview) SignReceipts(
 	ctx context.Context, req *adminv1.ReceiptsRequest,
 ) (*adminv1.ReceiptsResponse, error) {
 	hasNonce := len(req.GetNonce()) > 0
+	usesTLS := o.Identity != nil
 	switch {
-	case o.Identity == nil && !hasNonce:
+	case !usesTLS && !hasNonce:
 		return nil, status.Error(codes.FailedPrecondition, "without TLS, this site has no key to sign with")
 	case len(req.GetNonce()) > maxNonceSize:
 		return nil, status.Errorf(codes.InvalidArgument, "a nonce of %d bytes, at most %d", len(req.GetNonce()), maxNonceSize)
@@ -82,45 +83,23 @@ func (o *Overview) SignReceipts(
 
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
-	out := &adminv1.ReceiptsResponse{}
-	var receipts []trust.Receipt
 	refs, err := o.requestedRefs(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-
-	for _, ref := range refs {
-		receipt, known, err := o.receipt(ref)
-		if err != nil {
-			return nil, err
-		}
-
-		// With a nonce, every ref gets a receipt. Without one, leave out a ref that the site has never
-		// processed, or can't confirm.
-		if hasNonce {
-			o.addServed(ctx, ref, &receipt)
-		} else if !known || o.isUnconfirmed(ref) {
-			continue
-		}
-
-		receipts = append(receipts, receipt)
-		out.Receipts = append(out.Receipts, &adminv1.DeliveryReceipt{
-			Ref:           receipt.Ref,
-			Epoch:         receipt.Epoch,
-			Revision:      receipt.Revision,
-			Digest:        receipt.Digest,
-			Accepted:      receipt.Accepted,
-			Asked:         receipt.Asked,
-			Shown:         receipt.Shown,
-			BytesReceived: receipt.BytesReceived,
-			BytesSaved:    receipt.BytesSaved,
-			Refusal:       causes.PullRuleRefusal(receipt.Refusal, receipt.Fix),
-		})
+	receipts, err := o.collectReceipts(ctx, refs, hasNonce)
+	if err != nil {
+		return nil, err
 	}
 
-	if o.Identity == nil {
+	out := &adminv1.ReceiptsResponse{}
+	for _, receipt := range receipts {
+		out.Receipts = append(out.Receipts, receiptToProto(receipt))
+	}
+	if !usesTLS {
 		return out, nil
 	}
+
 	message := trust.ReceiptMessage(o.Config.Group, o.Config.Site, receipts)
 	if hasNonce {
 		message = trust.ShownMessage(req.GetNonce(), o.Config.Group, o.Config.Site, receipts)
@@ -129,8 +108,43 @@ func (o *Overview) SignReceipts(
 	return out, err
 }
 
+// collectReceipts returns the unsigned receipts for the refs of a request. With a nonce, every ref gets one, with the
+// answer of the registry. Without one, only the refs that the site can confirm from its store get a receipt.
+func (o *Overview) collectReceipts(ctx context.Context, refs []catalog.Ref, hasNonce bool) ([]trust.Receipt, error) {
+	var receipts []trust.Receipt
+	for _, ref := range refs {
+		receipt, known, err := o.receipt(ref)
+		if err != nil {
+			return nil, err
+		}
+
+		if hasNonce {
+			o.addServed(ctx, ref, &receipt)
+			receipts = append(receipts, receipt)
+		} else if known && !o.isUnconfirmed(ref) {
+			receipts = append(receipts, receipt)
+		}
+	}
+	return receipts, nil
+}
+
+func receiptToProto(receipt trust.Receipt) *adminv1.DeliveryReceipt {
+	return &adminv1.DeliveryReceipt{
+		Ref:           receipt.Ref,
+		Epoch:         receipt.Epoch,
+		Revision:      receipt.Revision,
+		Digest:        receipt.Digest,
+		Accepted:      receipt.Accepted,
+		Asked:         receipt.Asked,
+		Shown:         receipt.Shown,
+		BytesReceived: receipt.BytesReceived,
+		BytesSaved:    receipt.BytesSaved,
+		Refusal:       causes.PullRuleRefusal(receipt.Refusal, receipt.Fix),
+	}
+}
+
 // isUnconfirmed reports whether this site has delivered a ref, but has not seen its registry serve the image.
-// It returns false for a held ref.
+// It returns false for a held ref, whose tag is left as it is on purpose.
 func (o *Overview) isUnconfirmed(ref catalog.Ref) bool {
 	return o.Refs.Unserved(ref) != "" && states.Of(o.Refs.Pending(ref)) != states.Held
 }
@@ -171,6 +185,7 @@ func (o *Overview) receipt(ref catalog.Ref) (r trust.Receipt, known bool, err er
 	stored = stored.InEpochOf(snap)
 	r = trust.Receipt{Ref: ref.String(), Epoch: snap.Position().GetEpoch(), Revision: stored.BaseRevision, Digest: stored.Base}
 	if states.Of(pending) == states.Accepted {
+		// The registry differs from the record, and that is left on purpose. The receipt describes that difference.
 		r.Revision = pending.GetRevision()
 		r.Digest = pending.GetDigest()
 		r.Accepted = true
@@ -191,6 +206,7 @@ func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trus
 		return
 	}
 
+	// refusal is set if the registry has the image, but a rule keeps clients from pulling it.
 	served, refusal, err := o.Registry.LookWithPlatforms(ctx, ref, receipt.Digest)
 	if err != nil {
 		return

@@ -68,9 +68,13 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 		ref := catalog.RefOf(rec)
 		sites := o.siteRefs(o.Node.Health(ref), ref, rec, nil /* siteAnswers */)
 		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return states.Of(s) == states.Unsubscribed })
+		if len(sites) == 0 {
+			continue
+		}
 
-		for i, release := range slices.Backward(rec.GetReleases()) { // the newest first
-			if len(sites) == 0 || !isPromotion(release) {
+		releases := rec.GetReleases()
+		for i, release := range slices.Backward(releases) { // the newest first
+			if !isPromotion(release) {
 				continue
 			}
 
@@ -88,18 +92,22 @@ func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv
 				Version: versions.Of(ref, digest),
 			})
 
-			// Each group gets the state that ranks highest in regionalOrder. A group without a state so far
-			// has the index -1, so any state replaces it.
+			laterReleases := releases[i+1:]
 			for _, s := range sites {
-				state := releaseState(s, release, rec.GetReleases()[i+1:])
-				soFar := states.Ref(entry.Groups[s.GetGroup()])
-				if slices.Index(regionalOrder, state) > slices.Index(regionalOrder, soFar) {
-					entry.Groups[s.GetGroup()] = string(state)
-				}
+				raiseGroupState(entry, s.GetGroup(), releaseState(s, release, laterReleases))
 			}
 		}
 	}
 	return list[:min(len(list), maxRegionalRollouts)]
+}
+
+// raiseGroupState sets the state of a group in a rollout, unless the group already has one that comes later in
+// regionalOrder.
+func raiseGroupState(entry *adminv1.RegionalRollout, group string, state states.Ref) {
+	soFar, hasState := entry.Groups[group]
+	if !hasState || slices.Index(regionalOrder, state) > slices.Index(regionalOrder, states.Ref(soFar)) {
+		entry.Groups[group] = string(state)
+	}
 }
 
 // releaseState returns the state of a release at a site. later contains the newer releases of the same record.

@@ -374,8 +374,7 @@ func (n nameResolver) resolveNameAtSite(name string, parsed pasted.Name) (string
 //
 //   - It is the host of a site's registry.
 //   - The catalog has the rest of the name, and the request does not publish.
-//   - n.isPushed is set and finds no push under the whole name, and no repository of the catalog begins with
-//     that part.
+//   - The whole name is not that of a new repository either.
 //
 // The first case alone would miss the name of a load balancer, which people often use, and which appears in no
 // site's report.
@@ -386,20 +385,25 @@ func (n nameResolver) beginsWithHost(p pasted.Name) bool {
 	if n.use != usePublish && n.isInCatalog(p.Repository) {
 		return true
 	}
+	return n.cannotBeNewRepository(p)
+}
 
-	// The name of a new repository may begin with a part such as docker.io. Only the registries can
-	// distinguish that from a host: the part belongs to the name if a registry has a push under the whole
-	// name.
+// cannotBeNewRepository reports whether a name is known not to be a new repository that begins with a part such as
+// docker.io. Only the registries can tell such a part from a host: it belongs to the name if a registry has a push
+// under the whole name.
+func (n nameResolver) cannotBeNewRepository(p pasted.Name) bool {
 	ref := catalog.Ref{Repository: p.FullRepository(), Tag: cmp.Or(p.Tag, "latest")}
 	if p.Tag == "" && registry.ValidDigest(p.Digest) {
 		ref = catalog.PinRef(p.FullRepository(), p.Digest)
 	}
-	if n.isPushed == nil || !registry.ValidRepository(ref.Repository) || n.isNamespace(p.Host) {
+	if n.isPushed == nil || !registry.ValidRepository(ref.Repository) {
+		return false // the registries can't be asked about it
+	}
+	if n.isNamespace(p.Host) || n.isPushed(ref) {
 		return false
 	}
-
-	// Call isNamespace again after isPushed, because the push may have been published in the meantime.
-	return !n.isPushed(ref) && !n.isNamespace(p.Host)
+	// Look at the catalog again, because the push may have been published while the registries were asked.
+	return !n.isNamespace(p.Host)
 }
 
 // isNamespace reports whether part is the first part of the name of a repository in the catalog. It reads the
@@ -478,18 +482,8 @@ func (n nameResolver) namingRules() (out []*rename.Map) {
 //   - Otherwise the one ref that has the digest is chosen. It is an error if several have it.
 func (n nameResolver) resolveDigest(repository, tag, digest string) (string, string, error) {
 	if tag != "" {
-		ref := catalog.Ref{Repository: repository, Tag: tag}
-		rec, ok := n.snap.Get(ref)
-		// ShownBy is the digest that this group should serve. For a deleted tag, compare with its last target.
-		current := cmp.Or(catalog.ShownBy(rec, n.overview.Config.Group), rec.GetTarget().GetDigest())
-		switch {
-		case n.use == usePromote:
-			// The digest stays in the request, and the leader checks it.
-		case !ok:
-			return "", "", status.Errorf(codes.NotFound, "%s is not in the catalog, with any digest; "+
-				"to see why, run 'fanoutctl where %[1]s'", ref)
-		case current != digest && catalog.TagDigest(rec) != digest:
-			return "", "", OtherDigestError(ref, digest, current)
+		if err := n.checkTagHasDigest(catalog.Ref{Repository: repository, Tag: tag}, digest); err != nil {
+			return "", "", err
 		}
 		return repository, tag, nil
 	}
@@ -500,15 +494,7 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 	}
 
 	found := n.refsWithDigest(repository, digest)
-	if len(found) > 1 && repository != "" && n.promoteAs != "" {
-		// All these tags name the same image, so any of them can be the source of the promotion. Take the first,
-		// but not the tag that the promotion moves (promoteAs). That removes at most one tag, so one is left.
-		isMovedTag := func(ref string) bool { return ref == repository+":"+n.promoteAs }
-		found = slices.DeleteFunc(found, isMovedTag)[:1]
-	}
-
-	switch len(found) {
-	case 0:
+	if len(found) == 0 {
 		if repository != "" && n.use != usePromote {
 			// Return the ref that a pin would have. The handler of the request then explains that the image is
 			// not pinned.
@@ -516,11 +502,50 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 		}
 		return "", "", status.Errorf(codes.NotFound, "no tag of %s has the digest %s now; 'fanoutctl images' lists them",
 			cmp.Or(repository, "the catalog"), digests.Short(digest))
-	case 1:
-		ref, err := catalog.ParseRef(found[0])
-		return ref.Repository, ref.Tag, err
 	}
-	return "", "", ambiguousNameError(digests.Short(digest), found)
+
+	chosen, err := n.chooseRef(found, repository, digest)
+	if err != nil {
+		return "", "", err
+	}
+	ref, err := catalog.ParseRef(chosen)
+	return ref.Repository, ref.Tag, err
+}
+
+// checkTagHasDigest returns an error unless a ref points to the digest that was given with it.
+func (n nameResolver) checkTagHasDigest(ref catalog.Ref, digest string) error {
+	if n.use == usePromote {
+		return nil // the digest stays in the request, and the leader checks it
+	}
+	rec, ok := n.snap.Get(ref)
+	if !ok {
+		return status.Errorf(codes.NotFound, "%s is not in the catalog, with any digest; "+
+			"to see why, run 'fanoutctl where %[1]s'", ref)
+	}
+
+	// ShownBy is the digest that this group should serve. For a deleted tag, compare with its last target.
+	current := cmp.Or(catalog.ShownBy(rec, n.overview.Config.Group), rec.GetTarget().GetDigest())
+	if current != digest && catalog.TagDigest(rec) != digest {
+		return OtherDigestError(ref, digest, current)
+	}
+	return nil
+}
+
+// chooseRef returns the one of the found refs that a digest stands for. found must not be empty.
+func (n nameResolver) chooseRef(found []string, repository, digest string) (string, error) {
+	if len(found) == 1 {
+		return found[0], nil
+	}
+	if repository == "" || n.promoteAs == "" {
+		return "", ambiguousNameError(digests.Short(digest), found)
+	}
+
+	// All these tags name the same image, so any of them can be the source of the promotion. Take the first, unless
+	// that is the tag that the promotion moves.
+	if movedRef := repository + ":" + n.promoteAs; found[0] == movedRef {
+		return found[1], nil
+	}
+	return found[0], nil
 }
 
 // refsWithDigest returns the refs that a digest may stand for. It searches the whole catalog if repository is
@@ -610,19 +635,26 @@ func (n nameResolver) withUndeliveredTag(text, place string) string {
 		return text
 	}
 
-	group := ""
+	if ref, found := n.newestMissingTag(text, place); found {
+		return ref.String()
+	}
+	return n.withDefaultTag(text)
+}
+
+// newestMissingTag returns the newest tag of a repository that a site at place lacks. place is a site or a group.
+func (n nameResolver) newestMissingTag(repository, place string) (_ catalog.Ref, found bool) {
+	group := "" // stays empty if place is a site
 	if FindSite(n.view(), place) == nil {
 		group, _ = n.resolveGroup(place) // resolveWhySite returns the error
 	}
 	isIrrelevant := func(h *treev1.SiteHealth) bool {
 		isInGroup := group != "" && h.GetGroup() == group
 		isAtPlace := h.GetSite() == place || isInGroup
-		isWitness := h.GetRegistryType() == "none"
-		return isWitness || !isAtPlace
+		return isWitness(h) || !isAtPlace
 	}
 
-	// Go through the tags from the newest to the oldest, and return the first that a site at the place lacks.
-	for batch := range slices.Chunk(n.existingTags(text), countBatch) {
+	// The reports are requested for one batch of tags at a time, the newest tags first.
+	for batch := range slices.Chunk(n.existingTags(repository), countBatch) {
 		refs := make([]catalog.Ref, len(batch))
 		for i, rec := range batch {
 			refs[i] = catalog.RefOf(rec)
@@ -633,32 +665,24 @@ func (n nameResolver) withUndeliveredTag(text, place string) string {
 		for i, rec := range batch {
 			for _, h := range sites {
 				if n.overview.Fabric(view).At(h, refs[i], rec).State.IsMissing() {
-					return refs[i].String()
+					return refs[i], true
 				}
 			}
 		}
 	}
-
-	return n.withDefaultTag(text)
+	return catalog.Ref{}, false
 }
 
 // resolveAnyKind resolves a name that may be a group, a site or a ref. The name may begin with its kind, as in
 // site/gd-a. A name that exists as it is written is returned unchanged. A name that had to be resolved is
 // returned with its kind, as in group/hq/gd.
 func (n nameResolver) resolveAnyKind(text string) (string, error) {
-	exists := func(name string) bool {
-		_, isRef := n.overview.FindRef(name)
-		return isRef || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
-	}
-
-	kind, name, hasSlash := strings.Cut(text, "/")
-	isKind := kind == "group" || kind == "site" || kind == "ref"
-	if !hasSlash || !isKind {
-		kind = ""
-		name = text
-	}
-	if exists(text) || exists(name) || kind == "site" {
+	kind, name := cutKind(text)
+	if n.exists(text) || n.exists(name) {
 		return text, nil
+	}
+	if kind == "site" {
+		return text, nil // the name of a site has no other spellings
 	}
 
 	// Try the name as a group, and then as a ref. A given kind rules out the other attempt.
@@ -676,6 +700,21 @@ func (n nameResolver) resolveAnyKind(text string) (string, error) {
 	return text, nil
 }
 
+// cutKind splits a text such as site/gd-a into its kind and its name. kind is empty if the text begins with none.
+func cutKind(text string) (kind, name string) {
+	kind, name, hasSlash := strings.Cut(text, "/")
+	if hasSlash && (kind == "group" || kind == "site" || kind == "ref") {
+		return kind, name
+	}
+	return "", text
+}
+
+// exists reports whether a ref, a group or a site has exactly this name.
+func (n nameResolver) exists(name string) bool {
+	_, isRef := n.overview.FindRef(name)
+	return isRef || slices.Contains(GroupNames(n.view()), name) || FindSite(n.view(), name) != nil
+}
+
 // resolveWhySite handles a request that names a group in place of a site. It replaces the group with its first
 // site at which the ref is not delivered, or with its first site if all have the ref. Only the leader has the
 // reports for this choice, so other members leave the request unchanged.
@@ -686,25 +725,40 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 
 	ref, isInCatalog := n.overview.FindRef(req.GetRef())
 	group, err := n.resolveGroup(req.GetSite())
-	if err != nil || !slices.Contains(GroupNames(n.view()), group) || !n.overview.Node.IsRoot() {
+	if err != nil {
 		return err
 	}
-
-	if !isInCatalog {
-		// No site has the ref yet, so choose the first site that has a registry. The handler of the request
-		// then asks the registries of headquarters for the ref, or explains what is wrong with it.
-		for _, h := range n.view().Sites {
-			if h.GetGroup() != group {
-				continue
-			}
-			req.Site = h.GetSite()
-			if h.GetRegistryType() != "none" {
-				break
-			}
-		}
+	if !slices.Contains(GroupNames(n.view()), group) || !n.overview.Node.IsRoot() {
 		return nil
 	}
 
+	if isInCatalog {
+		n.chooseUndeliveredSite(req, group, ref)
+	} else {
+		// No site has the ref yet. The handler of the request asks the registries of headquarters for it, or
+		// explains what is wrong with it.
+		n.chooseSiteWithRegistry(req, group)
+	}
+	return nil
+}
+
+// chooseSiteWithRegistry sets req.Site to the first site of a group that has a registry, or to its last site if all
+// are witnesses.
+func (n nameResolver) chooseSiteWithRegistry(req *adminv1.WhyRequest, group string) {
+	for _, h := range n.view().Sites {
+		if h.GetGroup() != group {
+			continue
+		}
+		req.Site = h.GetSite()
+		if !isWitness(h) {
+			return
+		}
+	}
+}
+
+// chooseUndeliveredSite sets req.Site to the first site of a group at which a ref is not delivered, or to its first
+// site if all have the ref.
+func (n nameResolver) chooseUndeliveredSite(req *adminv1.WhyRequest, group string, ref catalog.Ref) {
 	rec, _ := n.snap.Get(ref)
 	view := n.overview.Node.Health(ref)
 	for _, s := range n.overview.siteRefs(view, ref, rec, nil /* siteAnswers */) {
@@ -713,7 +767,7 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 		}
 		if states.Of(s) != states.Delivered {
 			req.Site = s.GetSite()
-			return nil
+			return
 		}
 
 		// This site has the ref. Choose it only if req.Site still names the group, so that the first site is
@@ -723,7 +777,6 @@ func (n nameResolver) resolveWhySite(req *adminv1.WhyRequest) error {
 			req.Site = s.GetSite()
 		}
 	}
-	return nil
 }
 
 // resolveExamineSite handles a request that names a group in place of a site. It changes the request so that
