@@ -12,8 +12,8 @@ import (
 )
 
 // GroupsWithoutWave returns the groups that subscribe to a ref of a rollout, but are in no wave of its plan.
-// Such a group may have joined the tree after the rollout started. It returns nil for a settled rollout, since
-// other releases may have replaced it.
+// Such a group may have joined the tree after the rollout started. It returns nil for a settled rollout, whose
+// result is final, since other releases may have replaced it.
 func (o *Overview) GroupsWithoutWave(r *catalogv1.Rollout) (out []string) {
 	if r.GetSettled() {
 		return nil
@@ -40,6 +40,7 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 		groups[g.GetGroup()] = true
 	}
 
+	// The rollout's refs are those that it moves (Items), and those that it leaves as they are (Unchanged).
 	var refs []catalog.Ref
 	var records []*catalogv1.Record
 	for _, it := range slices.Concat(r.GetItems(), r.GetUnchanged()) {
@@ -60,10 +61,12 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 		versions.AddTo(ref, sites...)
 
 		// All refs have the same sites in the same order, so the first ref creates the entries.
-		for n, s := range sites {
-			if i == 0 {
+		if i == 0 {
+			for _, s := range sites {
 				out = append(out, &adminv1.RolloutSite{Site: s.GetSite(), Group: s.GetGroup()})
 			}
+		}
+		for n, s := range sites {
 			out[n].Refs = append(out[n].Refs, s)
 		}
 	}

@@ -28,21 +28,24 @@ const maxRunningReplies = 2000
 func (o *Overview) runningAt(
 	ctx context.Context, sites []*adminv1.SiteRef, ref catalog.Ref, rec *catalogv1.Record, watch bool,
 ) (groups []*adminv1.GroupRunning) {
+	// A group has clusters, or is reachable, if that is true of any of its sites.
 	hasClusters := map[string]bool{}
 	reachable := map[string]bool{}
 	for _, h := range o.Node.Health().Sites {
-		hasClusters[h.GetGroup()] = hasClusters[h.GetGroup()] || h.GetHasClusters()
-		reachable[h.GetGroup()] = reachable[h.GetGroup()] || !IsSilent(h)
+		if h.GetHasClusters() {
+			hasClusters[h.GetGroup()] = true
+		}
+		if !IsSilent(h) {
+			reachable[h.GetGroup()] = true
+		}
 	}
 
 	var questions []runningQuestion
-	for _, s := range sites {
-		group := s.GetGroup()
+	for _, group := range groupsOfSites(sites) {
 		// A group must not learn the names of images to which it does not subscribe.
 		if !hasClusters[group] || !o.Subscribes(group, ref.Repository) {
 			continue
 		}
-		delete(hasClusters, group) // so that the other sites of the group are skipped
 		groups = append(groups, &adminv1.GroupRunning{Group: group})
 		if reachable[group] {
 			questions = append(questions, runningQuestion{group: group, ref: ref, digest: catalog.ShownBy(rec, group)})
@@ -64,6 +67,18 @@ func (o *Overview) runningAt(
 			if version := versions.Of(catalog.Ref{Repository: ref.Repository}, r.GetDigest()); version != "" {
 				g.Versions[r.GetDigest()] = version
 			}
+		}
+	}
+	return groups
+}
+
+// groupsOfSites returns the group of each site, but each group only once.
+func groupsOfSites(sites []*adminv1.SiteRef) (groups []string) {
+	seen := map[string]bool{}
+	for _, s := range sites {
+		if !seen[s.GetGroup()] {
+			seen[s.GetGroup()] = true
+			groups = append(groups, s.GetGroup())
 		}
 	}
 	return groups
@@ -145,7 +160,7 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 		return p.askGroup(ctx, toAsk[i])
 	})
 	for i, a := range answers {
-		if !a.Done {
+		if !a.Done { // Poll has not waited for this group
 			a.Value.failure = reasons.GroupLate().GetText()
 		}
 		replies[groups[i]] = a.Value
@@ -165,7 +180,7 @@ func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningR
 	reply := runningReply{at: time.Now()}
 	switch {
 	case err == nil:
-		reply.details = answer.GetResults()[0].GetDetails()
+		reply.details = answer.GetResults()[0].GetDetails() // one result for the one subject
 	case ctx.Err() != nil:
 		reply.failure = reasons.GroupLate().GetText()
 	default:

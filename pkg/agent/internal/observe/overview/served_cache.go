@@ -3,6 +3,7 @@ package overview
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -99,40 +100,48 @@ func newServedCache(
 	}
 }
 
+// freshness decides which cached replies one call of get may use. Their age is measured at the start of the call, so
+// that no reply expires while the call runs.
+type freshness struct {
+	began time.Time
+	watch bool
+}
+
 // get returns a receipt for each question that was answered, from the cache or from the site. The questions
 // about one site must be adjacent in the list.
 func (s *servedCache) get(ctx context.Context, questions []question, watch bool) map[question]trust.Receipt {
-	began := time.Now()
-	cached := func(q question) (reply, bool) {
-		r, ok := s.replies.Get(q)
-		return r, ok && began.Sub(r.at) < r.maxAge(q, watch)
-	}
-	isCached := func(q question) bool {
-		_, ok := cached(q)
-		return ok
-	}
-
+	fresh := freshness{began: time.Now(), watch: watch}
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
-	for _, q := range questions {
-		if !isCached(q) {
-			s.refresh(ctx, questions, isCached) // one call covers all questions
-			break
-		}
+
+	needsAsking := func(q question) bool { return !s.isCached(q, fresh) }
+	if slices.ContainsFunc(questions, needsAsking) {
+		s.refresh(ctx, questions, fresh)
 	}
 
 	out := map[question]trust.Receipt{}
 	for _, q := range questions {
-		if r, ok := cached(q); ok && !r.failed {
+		if r, ok := s.cached(q, fresh); ok && !r.failed {
 			out[q] = r.receipt
 		}
 	}
 	return out
 }
 
-// refresh sends the questions that have no cached reply, in one request for each site. It leaves out a site's
-// questions beyond maxRefsPerRequest, and skips the remaining sites when the rate limit is reached.
-func (s *servedCache) refresh(ctx context.Context, questions []question, isCached func(question) bool) {
+// cached returns the cached reply to a question, and whether there is one that is fresh enough.
+func (s *servedCache) cached(q question, fresh freshness) (reply, bool) {
+	r, ok := s.replies.Get(q)
+	return r, ok && fresh.began.Sub(r.at) < r.maxAge(q, fresh.watch)
+}
+
+func (s *servedCache) isCached(q question, fresh freshness) bool {
+	_, ok := s.cached(q, fresh)
+	return ok
+}
+
+// refresh sends the questions that have no cached reply, in one request for each site. It skips the remaining sites
+// when the rate limit is reached.
+func (s *servedCache) refresh(ctx context.Context, questions []question, fresh freshness) {
 	select {
 	case s.refreshLock <- struct{}{}:
 		defer func() { <-s.refreshLock }()
@@ -140,22 +149,10 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 		return
 	}
 
-	// Divide the questions by site. Each round takes the first n questions, which are about the same site.
 	var sites []string
-	var bySite [][]question
-	for len(questions) > 0 {
-		n := 1
-		for n < len(questions) && questions[n].site == questions[0].site {
-			n++
-		}
-		var toAsk []question
-		for _, q := range questions[:n] {
-			if !isCached(q) && len(toAsk) < maxRefsPerRequest {
-				toAsk = append(toAsk, q)
-			}
-		}
-		questions = questions[n:]
-
+	var requests [][]question // the questions for each of sites
+	for _, ofSite := range splitBySite(questions) {
+		toAsk := s.uncached(ofSite, fresh)
 		if len(toAsk) == 0 {
 			continue
 		}
@@ -163,22 +160,48 @@ func (s *servedCache) refresh(ctx context.Context, questions []question, isCache
 			break
 		}
 		sites = append(sites, toAsk[0].site)
-		bySite = append(bySite, toAsk)
+		requests = append(requests, toAsk)
 	}
 
 	answers := route.Poll(ctx, &s.poller, sites, siteTimeout, func(ctx context.Context, i int) (any, error) {
-		return nil, s.askSite(ctx, bySite[i]) // no result: askSite puts the replies into the cache
+		return nil, s.askSite(ctx, requests[i]) // no result: askSite puts the replies into the cache
 	})
 
 	// Poll may return before the slowest sites have answered. Cache a failure for these sites, so that the next
 	// caller does not wait for them.
 	for i, a := range answers {
-		for _, q := range bySite[i] {
-			if !a.Done && ctx.Err() == nil && !isCached(q) {
+		if a.Done {
+			continue
+		}
+		for _, q := range requests[i] {
+			if ctx.Err() == nil && !s.isCached(q, fresh) {
 				s.replies.Add(q, reply{at: time.Now(), failed: true})
 			}
 		}
 	}
+}
+
+// splitBySite splits a list of questions wherever the site changes.
+func splitBySite(questions []question) (lists [][]question) {
+	start := 0
+	for i, q := range questions {
+		isLastOfSite := i == len(questions)-1 || questions[i+1].site != q.site
+		if isLastOfSite {
+			lists = append(lists, questions[start:i+1])
+			start = i + 1
+		}
+	}
+	return lists
+}
+
+// uncached returns the questions that have no cached reply, but at most maxRefsPerRequest.
+func (s *servedCache) uncached(questions []question, fresh freshness) (out []question) {
+	for _, q := range questions {
+		if !s.isCached(q, fresh) && len(out) < maxRefsPerRequest {
+			out = append(out, q)
+		}
+	}
+	return out
 }
 
 // askSite sends questions that are all about the same site, and caches the replies.

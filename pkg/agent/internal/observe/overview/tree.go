@@ -89,9 +89,11 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	return resp
 }
 
-// lacksFallback reports whether a group could have a fallback parent, but has none. It prefers the group's
-// report to the settings, which may not have reached the group. It uses the settings only if there is no
-// report, as when a new leader has not heard from a group that is cut off.
+// lacksFallback reports whether a group could have a fallback parent, but has none. That is a group further up, to
+// which it attaches while its parent is down.
+//
+// The group's report counts, since the settings may not have reached the group. The settings are used only if there
+// is no report, as when a new leader has not heard from a group that is cut off.
 func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
 	if !groupconfig.HasGrandparent(g.GetGroup()) || len(g.GetFallbackParents()) > 0 {
 		return false
@@ -126,6 +128,7 @@ func setWorst(groups []*adminv1.TreeGroup) {
 		g.WorstAt = g.GetGroup()
 	}
 
+	// path may name a group that is not in the list. Its entry is then nil, and has no parent.
 	parentOf := func(path string) string {
 		if up := byPath[path].GetParent(); byPath[up] != nil {
 			return up
@@ -169,14 +172,10 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.Troubles = report.GetTroubles()
 	}
 
-	// After headquarters was restored from a backup (Recovery), a group may be in another history: it has
-	// changes that differ from those in this catalog. Old agents, which do not report FollowsSuccessors, then
-	// can't follow headquarters. Their own reason advises a command that moves the group's tags back, so advise
-	// an upgrade instead.
+	// A group in another history has changes that differ from those in this catalog.
 	otherHistory := o.Node.HasOtherHistory(report)
-	hasOldAgents := report.FollowsSuccessors == nil && group.GetAnswers()
-	isTooOldToFollow := hasOldAgents && o.Node.Catalog().Recovery() != nil && otherHistory
-	if isTooOldToFollow {
+	if otherHistory && group.GetAnswers() && o.isTooOldToFollowRestore(report) {
+		// The group's own reason advises a command that moves its tags back, so advise an upgrade instead.
 		group.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
 		group.Troubles = []*treev1.Trouble{{Cause: cause.ForeignEpoch, Summary: group.Reason}}
 	}
@@ -193,30 +192,13 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 			member.State = string(states.Behind)
 			member.Since = nil
 		}
-		member.ExternalUrl = o.Node.Catalog().Member(siteReport.GetSite()).GetExternalUrl()
-		member.Standby = o.Node.Catalog().Member(siteReport.GetSite()).GetStandby()
-		for _, s := range report.GetSites() {
-			if s.GetSite() == siteReport.GetSite() {
-				member.RegistryUrls = s.GetRegistryUrls()
-			}
-		}
-
-		group.LagSeconds = max(group.GetLagSeconds(), member.GetLagSeconds())
-		group.BytesLeft += member.GetBytesLeft()
-		group.Members = append(group.Members, member)
-
-		// The group takes the state of its worst member, or of its leader if the others refuse that leader.
-		isWorse := states.OfSite(member).IsWorseThan(states.OfSite(group))
-		isRefusedLeader := isCertificateRefused(member) && member.GetSite() == group.GetRoot()
-		if isWorse || isRefusedLeader {
-			group.State = member.GetState()
-			group.Reason = member.GetReason()
-		}
+		o.addMembership(member, report)
+		addMember(group, member)
 	}
 	numberChecksums(group.GetMembers())
 
+	// Reason may repeat the reason of a member. OwnReason has only what concerns the group as a whole.
 	group.OwnReason = new(reasonOfGroupAlone(group))
-
 	if override := report.GetRateOverride(); override.GetUntil().AsTime().After(o.Env.Now()) {
 		prependReason(group, budgets.DescribeOverride(override))
 	}
@@ -225,6 +207,38 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		prependReason(group, causes.DescribeFrozen(freeze))
 	}
 	return group
+}
+
+// isTooOldToFollowRestore reports whether headquarters was restored from a backup, and a group's agents are too old
+// to follow it into its new history. Such agents do not report FollowsSuccessors.
+func (o *Overview) isTooOldToFollowRestore(report *treev1.GroupHealth) bool {
+	return report.FollowsSuccessors == nil && o.Node.Catalog().Recovery() != nil
+}
+
+// addMembership adds the details of a member that are in the catalog and in its group's report, and not in its own.
+func (o *Overview) addMembership(member *adminv1.TreeMember, groupReport *treev1.GroupHealth) {
+	member.ExternalUrl = o.Node.Catalog().Member(member.GetSite()).GetExternalUrl()
+	member.Standby = o.Node.Catalog().Member(member.GetSite()).GetStandby()
+	for _, s := range groupReport.GetSites() {
+		if s.GetSite() == member.GetSite() {
+			member.RegistryUrls = s.GetRegistryUrls()
+		}
+	}
+}
+
+// addMember adds a member to a group, and updates the group's totals and its state.
+func addMember(group *adminv1.TreeGroup, member *adminv1.TreeMember) {
+	group.LagSeconds = max(group.GetLagSeconds(), member.GetLagSeconds())
+	group.BytesLeft += member.GetBytesLeft()
+	group.Members = append(group.Members, member)
+
+	// The group takes the state of its worst member, or of its leader if the others refuse that leader.
+	isWorse := states.OfSite(member).IsWorseThan(states.OfSite(group))
+	isRefusedLeader := isCertificateRefused(member) && member.GetSite() == group.GetRoot()
+	if isWorse || isRefusedLeader {
+		group.State = member.GetState()
+		group.Reason = member.GetReason()
+	}
 }
 
 // reasonOfGroupAlone returns the reason of a group, or "" if it only repeats the reason of a member.
@@ -240,6 +254,7 @@ func reasonOfGroupAlone(group *adminv1.TreeGroup) string {
 
 // prependReason adds a reason that concerns a whole group.
 func prependReason(g *adminv1.TreeGroup, reason string) {
+	// TrimSuffix removes the separator if there was no reason before.
 	g.Reason = strings.TrimSuffix(reason+"; "+g.GetReason(), "; ")
 	g.OwnReason = new(strings.TrimSuffix(reason+"; "+g.GetOwnReason(), "; "))
 }
@@ -286,29 +301,15 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 	}
 
 	// The conditions of a silent site are left out, because they may be out of date.
-	if !states.OfSite(report).IsSilent() {
+	if IsSilent(report) {
+		member.Since = report.GetLastContact()
+	} else {
 		member.OtherTroubles = report.GetOtherTroubles()
 		member.AllTroubles = report.GetAllTroubles()
 	}
-	if IsSilent(report) {
-		member.Since = report.GetLastContact()
-	}
+	o.addUnreportedCause(member, report)
 
-	if report.GetCloned() {
-		member.Trouble = causes.Cloned(report.GetReason())
-	} else if states.OfSite(report) == states.Unreachable {
-		member.Trouble = o.UnreachableProblem(report)
-		if isCertificateRefused(member) {
-			member.Reason = member.GetTrouble().GetSummary()
-		}
-	} else if report.GetStarting() && states.OfSite(report) == states.SiteUnknown && member.GetTrouble() == nil {
-		// The site has reported that it is starting, and nothing else yet. A site that has not reported at all
-		// has the same state, but gets no cause.
-		member.Trouble = &treev1.Trouble{Cause: cause.Unheard}
-	}
-
-	hasRegistry := report.GetRegistryType() != "none"
-	if hasRegistry && status.HasReported(report) {
+	if !isWitness(report) && status.HasReported(report) {
 		if head > report.GetRevision() {
 			member.Lag = head - report.GetRevision()
 		}
@@ -320,6 +321,25 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 		member.Since = nil
 	}
 	return member
+}
+
+// addUnreportedCause sets the cause of a member whose report can't name its problem: it is cloned, is unreachable,
+// or is just starting.
+func (o *Overview) addUnreportedCause(member *adminv1.TreeMember, report *treev1.SiteHealth) {
+	state := states.OfSite(report)
+	switch {
+	case report.GetCloned():
+		member.Trouble = causes.Cloned(report.GetReason())
+	case state == states.Unreachable:
+		member.Trouble = o.UnreachableProblem(report)
+		if isCertificateRefused(member) {
+			member.Reason = member.GetTrouble().GetSummary()
+		}
+	case state == states.SiteUnknown && report.GetStarting() && member.GetTrouble() == nil:
+		// The site has reported that it is starting, and nothing else yet. A site that has not reported at all
+		// has the same state, but gets no cause.
+		member.Trouble = &treev1.Trouble{Cause: cause.Unheard}
+	}
 }
 
 // numberChecksums replaces the checksums of the members' settings with small numbers, which are equal where

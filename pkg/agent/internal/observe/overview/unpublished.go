@@ -32,11 +32,8 @@ const (
 func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.PendingRef, total uint64) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
-			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group {
+			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || !reportsOwnRegistry(health, h) {
 				continue
-			}
-			if status.ReportFor(health, h) != h {
-				continue // another member reports for this site's registry
 			}
 			total += h.GetUnpublished()
 			list = append(list, o.Node.PendingAt(h.GetSite())...)
@@ -47,11 +44,18 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 		total = received.GetTotal()
 	}
 
+	// So far, the list also has refs that are pending for other reasons.
 	list = slices.DeleteFunc(list, func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
 	slices.SortStableFunc(list, func(x, y *treev1.PendingRef) int {
 		return x.GetSince().AsTime().Compare(y.GetSince().AsTime())
 	})
 	return list, max(total, uint64(len(list)))
+}
+
+// reportsOwnRegistry reports whether a site's own report counts for its registry. Of the members that share a
+// registry, only one report counts, so that no push is listed twice.
+func reportsOwnRegistry(health tree.HealthView, h *treev1.SiteHealth) bool {
+	return status.ReportFor(health, h) == h
 }
 
 // UnpublishedPushesOf returns the unpublished pushes of one ref, newest first. health must have been requested
@@ -62,9 +66,7 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 func (o *Overview) UnpublishedPushesOf(health tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
 		for _, h := range health.Sites {
-			// Skip a site if another member reports for its registry. ReportFor then returns that member's
-			// report.
-			if p := health.Pending(h.GetSite(), ref); tree.Unpublished(p) && status.ReportFor(health, h) == h {
+			if p := health.Pending(h.GetSite(), ref); tree.Unpublished(p) && reportsOwnRegistry(health, h) {
 				list = append(list, p)
 			}
 		}
@@ -168,5 +170,6 @@ func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 			"configuration of " + o.Config.Group
 	}
 
+	// A tag that was in the registry before fanout was installed does not count as a push.
 	return o.History.DescribeExisting(ref)
 }
