@@ -35,32 +35,70 @@ func (c *Config) Doubts() []string {
 // Warnings returns a warning for each setting that is valid but probably wrong.
 func (c *Config) Warnings() []Warning {
 	var out []Warning
-	// warn takes the fix first, since the arguments belong to the format of the problem.
-	warn := func(fix, problem string, args ...any) {
-		out = append(out, Warning{Problem: fmt.Sprintf(problem, args...), Fix: fix})
+	out = append(out, c.ownAddressWarnings("fabric.parents", c.Fabric.Parents)...)
+	out = append(out, c.ownAddressWarnings("fabric.fallbackParents", c.Fabric.FallbackParents)...)
+	out = append(out, c.sharedAddressWarnings()...)
+	out = append(out, c.invisibleCharacterWarnings()...)
+
+	if c.Limits.Spool < minRecommendedSpool {
+		out = append(out, Warning{
+			Problem: fmt.Sprintf("limits.spool is %s, so most layers are transferred in small parts, which is slower",
+				humanize.IBytes(uint64(c.Limits.Spool))),
+			Fix: "set it to at least " + humanize.IBytes(uint64(minRecommendedSpool)) + ", or better, to more than the largest layer",
+		})
+	}
+	if c.OpenRegistry() {
+		out = append(out, Warning{
+			Problem: fmt.Sprintf("registry.listen is %s, where everybody can push and delete images", c.Registry.Listen),
+			Fix:     "set registry.auth.htpasswd to a file of users, or registry.auth.anonymousPull to allow only pulls",
+			Cause:   cause.RegistryOpen,
+		})
 	}
 
-	warnOfOwnAddress := func(key string, addrs []string) {
-		for _, addr := range addrs {
-			if addr == c.Fabric.Listen || addr == c.Fabric.Advertise {
-				warn("list agents of groups above "+c.Group, "%s contains %s, which is this agent's own address", key, addr)
-			}
+	out = append(out, c.unencryptedSecretWarnings()...)
+	out = append(out, c.oidcWarnings()...)
+	for _, a := range c.wildcardAdvertises() {
+		out = append(out, Warning{
+			Problem: fmt.Sprintf("%s is %s, which other machines can't connect to", a.key, a.addr),
+			Fix:     "set it to the HOST:PORT at which they can reach this agent",
+		})
+	}
+	return append(out, c.regexpWarnings()...)
+}
+
+// ownAddressWarnings warns if this agent is among parents, which is the value of the given key.
+func (c *Config) ownAddressWarnings(key string, parents []string) (out []Warning) {
+	for _, addr := range parents {
+		if addr == c.Fabric.Listen || addr == c.Fabric.Advertise {
+			out = append(out, Warning{
+				Problem: fmt.Sprintf("%s contains %s, which is this agent's own address", key, addr),
+				Fix:     "list agents of groups above " + c.Group,
+			})
 		}
 	}
-	warnOfOwnAddress("fabric.parents", c.Fabric.Parents)
-	warnOfOwnAddress("fabric.fallbackParents", c.Fabric.FallbackParents)
+	return out
+}
 
+// sharedAddressWarnings warns of members that have the same address.
+func (c *Config) sharedAddressWarnings() (out []Warning) {
 	siteByAddress := map[string]string{}
 	for _, site := range slices.Sorted(maps.Keys(c.Raft.Members)) {
 		addr := c.Raft.Members[site]
-		if other, twice := siteByAddress[addr]; twice {
-			warn("give each member its own address",
-				"raft.members has the address %s for both %s and %s, so the group can't start", addr, other, site)
+		other, isTaken := siteByAddress[addr]
+		if !isTaken {
+			siteByAddress[addr] = site
 			continue
 		}
-		siteByAddress[addr] = site
+		out = append(out, Warning{
+			Problem: fmt.Sprintf("raft.members has the address %s for both %s and %s, so the group can't start", addr, other, site),
+			Fix:     "give each member its own address",
+		})
 	}
+	return out
+}
 
+// invisibleCharacterWarnings warns of values that start or end with a space or another invisible character.
+func (c *Config) invisibleCharacterWarnings() (out []Warning) {
 	texts := []struct{ key, value string }{
 		{"dataDir", c.DataDir},
 		{"registry.data", c.Registry.Data},
@@ -69,46 +107,52 @@ func (c *Config) Warnings() []Warning {
 	}
 	for _, text := range texts {
 		if strings.TrimFunc(text.value, isSpaceOrInvisible) != text.value {
-			warn("remove it", "%s is %q, which starts or ends with an invisible character", text.key, text.value)
+			out = append(out, Warning{
+				Problem: fmt.Sprintf("%s is %q, which starts or ends with an invisible character", text.key, text.value),
+				Fix:     "remove it",
+			})
 		}
 	}
+	return out
+}
 
-	if c.Limits.Spool < minRecommendedSpool {
-		warn("set it to at least "+humanize.IBytes(uint64(minRecommendedSpool))+", or better, to more than the largest layer",
-			"limits.spool is %s, so most layers are transferred in small parts, which is slower",
-			humanize.IBytes(uint64(c.Limits.Spool)))
-	}
-
-	if c.OpenRegistry() {
-		warn("set registry.auth.htpasswd to a file of users, or registry.auth.anonymousPull to allow only pulls",
-			"registry.listen is %s, where everybody can push and delete images", c.Registry.Listen)
-		out[len(out)-1].Cause = cause.RegistryOpen
-	}
-	for _, s := range c.sentSecrets() {
-		u, err := url.Parse(s.url)
-		if err == nil && u.Scheme == "http" && !hasLoopbackHost(u) {
-			warn("use https", "%s is %s, so the %s is sent unencrypted", s.key, s.url, s.secret)
-		}
+// oidcWarnings warns of settings that make the login with OIDC unsafe.
+func (c *Config) oidcWarnings() (out []Warning) {
+	if !c.OIDC.Enabled() {
+		return nil
 	}
 
 	servesPlainHTTP := c.HTTP.TLS.Cert == "" && !isLoopback(c.HTTP.Listen)
 	hasTLSProxy := strings.HasPrefix(c.OIDC.RedirectURL, "https:")
-	if c.OIDC.Enabled() && servesPlainHTTP && !hasTLSProxy {
-		warn("set http.tls, or oidc.redirectURL to the https:// address of a proxy before it",
-			"http.listen is %s without TLS, so others on the way can read logins and use them", c.HTTP.Listen)
+	if servesPlainHTTP && !hasTLSProxy {
+		out = append(out, Warning{
+			Problem: fmt.Sprintf("http.listen is %s without TLS, so others on the way can read logins and use them", c.HTTP.Listen),
+			Fix:     "set http.tls, or oidc.redirectURL to the https:// address of a proxy before it",
+		})
 	}
-	if c.OIDC.Enabled() && c.OIDC.UsernameClaim == "" {
-		warn("set it to email if the login server verifies all addresses, or else to a claim that people can't change, "+
-			"such as sub; the access file must have the names from that claim",
-			"oidc.usernameClaim is not set, so people who can change their email address or user name at the login server "+
-				"may get another person's roles")
+	if c.OIDC.UsernameClaim == "" {
+		out = append(out, Warning{
+			Problem: "oidc.usernameClaim is not set, so people who can change their email address or user name at the login server " +
+				"may get another person's roles",
+			Fix: "set it to email if the login server verifies all addresses, or else to a claim that people can't change, " +
+				"such as sub; the access file must have the names from that claim",
+		})
 	}
+	return out
+}
 
-	for _, a := range c.wildcardAdvertises() {
-		warn("set it to the HOST:PORT at which they can reach this agent",
-			"%s is %s, which other machines can't connect to", a.key, a.addr)
+// unencryptedSecretWarnings warns of secrets that the agent sends to another machine over plain HTTP.
+func (c *Config) unencryptedSecretWarnings() (out []Warning) {
+	for _, s := range c.sentSecrets() {
+		u, err := url.Parse(s.url)
+		if err == nil && u.Scheme == "http" && !hasLoopbackHost(u) {
+			out = append(out, Warning{
+				Problem: fmt.Sprintf("%s is %s, so the %s is sent unencrypted", s.key, s.url, s.secret),
+				Fix:     "use https",
+			})
+		}
 	}
-	return append(out, c.regexpWarnings()...)
+	return out
 }
 
 // sentSecret describes a secret that the agent sends to a server.

@@ -171,25 +171,9 @@ func IsForbidden(err error) bool {
 // the value in as a JSON body, and decodes the response body into out. Either may be nil. A status other than 2xx
 // results in an *Error.
 func (c *Client) call(ctx context.Context, method, path string, in, out any) (http.Header, error) {
-	var body io.Reader
-	if in != nil {
-		encoded, err := json.Marshal(in)
-		if err != nil {
-			return nil, err
-		}
-		body = bytes.NewReader(encoded)
-	}
-
-	req, err := http.NewRequestWithContext(ctx, method, c.base+"/api/v2.0"+path, body)
+	req, err := c.newRequest(ctx, method, path, in)
 	if err != nil {
 		return nil, err
-	}
-	req.Header.Set("Accept", "application/json")
-	if in != nil {
-		req.Header.Set("Content-Type", "application/json")
-	}
-	if c.username != "" {
-		req.SetBasicAuth(c.username, c.password)
 	}
 
 	resp, err := c.http.Do(req)
@@ -219,6 +203,31 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) (ht
 		return nil, fmt.Errorf("%s %s: the answer is not Harbor's: %w; check the address", method, req.URL, err)
 	}
 	return resp.Header, nil
+}
+
+// newRequest returns a request with the client's login. If in is not nil, it is the JSON body.
+func (c *Client) newRequest(ctx context.Context, method, path string, in any) (*http.Request, error) {
+	var body io.Reader
+	if in != nil {
+		encoded, err := json.Marshal(in)
+		if err != nil {
+			return nil, err
+		}
+		body = bytes.NewReader(encoded)
+	}
+
+	req, err := http.NewRequestWithContext(ctx, method, c.base+"/api/v2.0"+path, body)
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Accept", "application/json")
+	if in != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	if c.username != "" {
+		req.SetBasicAuth(c.username, c.password)
+	}
+	return req, nil
 }
 
 // responseError returns the *Error for a failed request, with Harbor's code and message if the body contains

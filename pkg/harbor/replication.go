@@ -47,8 +47,8 @@ func (f Filter) Text() string { return strings.Join(f.List(), ", ") }
 
 // List returns the elements of the value. Only a label filter can have more than one.
 func (f Filter) List() []string {
-	list, ok := f.Value.([]any)
-	if !ok && f.Value != nil {
+	list, isList := f.Value.([]any)
+	if !isList && f.Value != nil {
 		list = []any{f.Value}
 	}
 
@@ -108,7 +108,8 @@ type Policy struct {
 	Speed int `json:"speed"`
 }
 
-// Pulls reports whether the rule fetches images into the Harbor that has it.
+// Pulls reports whether the rule fetches images into the Harbor that has it. That Harbor has the ID 0, so any
+// other source is a remote registry.
 func (p *Policy) Pulls() bool { return p.Source.ID != 0 }
 
 // Replaces returns the number of leading parts of a name that Namespace replaces. A negative number means all

@@ -35,34 +35,38 @@ const maxNames = 64
 // everything is the pattern of a rule without a name filter.
 const everything = "**"
 
-// nameRepositories determines which repositories the incoming rules of p select (link.selected), and which
+// nameRepositories determines which repositories the incoming links of p select (link.selected), and which
 // names those repositories have at p (p.renames). It uses the same results of the places that send to p, so
 // call it for those places first.
 func (t *tree) nameRepositories(p *place) {
 	for _, l := range p.incoming {
-		for _, selected := range l.nameFilters() {
-			if err := glob.Repositories.Check(selected); err != nil {
-				p.addNote("a filter of %s is left out, because %v", l.policy.Name, err)
-				continue
-			}
-			for _, text := range l.from.patternsAtHeadquarters(selected) {
-				if !slices.Contains(l.selected, text) {
-					l.selected = append(l.selected, text)
-				}
-			}
+		p.setSelected(l)
+		switch {
+		case !p.group.isHeadquarters:
+			p.addRenames(l)
+		case l.policy.Namespace != "":
+			p.addNote("%s puts images into %s; all registries of headquarters have the same names, so they stay as they are", l.policy.Name, l.policy.Namespace)
 		}
-
-		if p.group.isHeadquarters {
-			if l.policy.Namespace != "" {
-				p.addNote("%s puts images into %s; all registries of headquarters have the same names, so they stay as they are", l.policy.Name, l.policy.Namespace)
-			}
-			continue
-		}
-		p.addRenames(l)
 	}
 
 	if dropped := p.dropContradictions(); dropped {
 		p.restoreHarborNames()
+	}
+}
+
+// setSelected translates the name filters of the incoming link l into l.selected, which has patterns of names
+// at headquarters. It leaves out an invalid filter, and adds a note about it.
+func (p *place) setSelected(l *link) {
+	for _, filter := range l.nameFilters() {
+		if err := glob.Repositories.Check(filter); err != nil {
+			p.addNote("a filter of %s is left out, because %v", l.policy.Name, err)
+			continue
+		}
+		for _, pattern := range l.from.patternsAtHeadquarters(filter) {
+			if !slices.Contains(l.selected, pattern) {
+				l.selected = append(l.selected, pattern)
+			}
+		}
 	}
 }
 
@@ -111,7 +115,7 @@ func (p *place) patternsAtHeadquarters(pattern string) []string {
 			switch {
 			case covers(receivedHere, pattern):
 				// p receives everything that the pattern selects, so only undo p's renames.
-				return []string{applyRenames(inverted(p.renames), pattern)}
+				return []string{p.originOf(pattern)}
 			case covers(pattern, receivedHere):
 				// p receives just a part of what the pattern selects, so keep that part.
 				covered = append(covered, received)
@@ -121,10 +125,14 @@ func (p *place) patternsAtHeadquarters(pattern string) []string {
 
 	if len(covered) == 0 {
 		// No received pattern is comparable, so the pattern is not narrowed.
-		return []string{applyRenames(inverted(p.renames), pattern)}
+		return []string{p.originOf(pattern)}
 	}
 	return covered
 }
+
+// originOf returns the "origin" of a repository that has the given name at p, which is its name at
+// headquarters. name may also be a pattern.
+func (p *place) originOf(name string) string { return applyRenames(inverted(p.renames), name) }
 
 // covers reports whether pattern certainly selects every name that other selects. It compares only the texts,
 // so it misses some patterns that do cover the other.
@@ -214,19 +222,23 @@ func (p *place) addRenames(l *link) {
 	exact := true
 	for _, pattern := range l.nameFilters() {
 		if glob.Repositories.Check(pattern) != nil {
-			// nameRepositories has added a note about this invalid pattern.
+			// setSelected has added a note about this invalid pattern.
 			continue
 		}
 
 		as, ok := destinationPattern(pattern, namespace, count)
-		flattensNames := keepsOnlyLastPart && strings.HasSuffix(pattern, everything)
-		if !ok || flattensNames {
+
+		if !ok {
+			exact = false
+			continue
+		}
+		if flattensNames := keepsOnlyLastPart && strings.HasSuffix(pattern, everything); flattensNames {
+			// The rule is still added, but it gives deep names another form: see destinationPattern.
 			exact = false
 		}
 
-		match := applyRenames(inverted(l.from.renames), pattern)
-		rule := rename.Rule{Match: match, As: as}
-		if ok && match != as && !slices.Contains(p.renames, rule) {
+		rule := rename.Rule{Match: l.from.originOf(pattern), As: as}
+		if rule.Match != rule.As && !slices.Contains(p.renames, rule) {
 			p.renames = append(p.renames, rule)
 		}
 	}
@@ -250,15 +262,12 @@ func (p *place) addExceptions(l *link) {
 	p.prependExceptions(l, exceptions)
 }
 
-// knownRepositories yields two names for each existing repository that the rule sends: its name at
-// headquarters, which this file calls its origin, and the name that Harbor gives it at the destination.
+// knownRepositories yields two names for each existing repository that the link sends: its origin, and the name
+// that Harbor gives it at the destination.
 func (l *link) knownRepositories() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for _, name := range l.from.repositories {
-			isSelected := slices.ContainsFunc(l.nameFilters(), func(f string) bool {
-				return f == everything || doublestar.MatchUnvalidated(f, name)
-			})
-			if !isSelected {
+			if !l.selectsName(name) {
 				continue
 			}
 
@@ -267,12 +276,18 @@ func (l *link) knownRepositories() iter.Seq2[string, string] {
 				// Harbor does not replicate a repository whose name is too short.
 				continue
 			}
-			origin := applyRenames(inverted(l.from.renames), name)
-			if !yield(origin, harborName) {
+			if !yield(l.from.originOf(name), harborName) {
 				return
 			}
 		}
 	}
+}
+
+// selectsName reports whether a name filter of l matches the name of a repository at the sending place.
+func (l *link) selectsName(name string) bool {
+	return slices.ContainsFunc(l.nameFilters(), func(filter string) bool {
+		return filter == everything || doublestar.MatchUnvalidated(filter, name)
+	})
 }
 
 // prependExceptions puts the exceptions for the link l at the front of p.renames, because the first matching
@@ -293,12 +308,14 @@ func (p *place) prependExceptions(l *link, exceptions []rename.Rule) {
 // the two, but fanout does not allow that.
 func (p *place) restoreHarborNames() {
 	isNameTaken := map[string]bool{}   // by the name at p
-	hasHarborName := map[string]bool{} // by the name at headquarters
+	hasHarborName := map[string]bool{} // by origin
 	for _, l := range p.incoming {
 		for origin, harborName := range l.knownRepositories() {
 			currentName := applyRenames(p.renames, origin)
 			isNameTaken[currentName] = true
-			hasHarborName[origin] = hasHarborName[origin] || currentName == harborName
+			if currentName == harborName {
+				hasHarborName[origin] = true
+			}
 		}
 	}
 
@@ -327,10 +344,12 @@ func (p *place) dropContradictions() (dropped bool) {
 			return dropped
 		}
 
+		// Remove only the first bad rule, since that may solve the other problems too.
 		dropped = true
-		bad := p.renames[problems[0].Rule]
+		badIndex := problems[0].Rule
+		bad := p.renames[badIndex]
 		p.addNote("%s can't be named %s there, since another repository has that name, or it has another name already: see registry.names",
 			bad.Match, bad.As)
-		p.renames = slices.Delete(p.renames, problems[0].Rule, problems[0].Rule+1)
+		p.renames = slices.Delete(p.renames, badIndex, badIndex+1)
 	}
 }
