@@ -132,7 +132,6 @@ func (s *settings) ruleNames() []string {
 // addPattern adds the pattern text, which the named rule selects. If one pattern covers another, only the
 // wider pattern is kept, with the rule names of both.
 func (s *settings) addPattern(text, rule string) {
-	ruleNames := []string{rule}
 	for i, p := range s.patterns {
 		if covers(p.text, text) {
 			if !slices.Contains(p.rules, rule) {
@@ -143,15 +142,17 @@ func (s *settings) addPattern(text, rule string) {
 	}
 
 	// The new pattern takes the place of the patterns that it covers, and inherits their rule names.
-	s.patterns = slices.DeleteFunc(s.patterns, func(p pattern) bool {
-		if !covers(text, p.text) {
-			return false
+	ruleNames := []string{rule}
+	var kept []pattern
+	for _, p := range s.patterns {
+		if covers(text, p.text) {
+			ruleNames = append(ruleNames, p.rules...)
+		} else {
+			kept = append(kept, p)
 		}
-		ruleNames = append(ruleNames, p.rules...)
-		return true
-	})
+	}
 	slices.Sort(ruleNames)
-	s.patterns = append(s.patterns, pattern{text, slices.Compact(ruleNames)})
+	s.patterns = append(kept, pattern{text, slices.Compact(ruleNames)})
 }
 
 // settingsFor derives the settings of the site p from its rules.
@@ -214,56 +215,34 @@ func (s *settings) addRule(l *link) {
 
 	s.rules = append(s.rules, l)
 	if l.to == s.place {
-		policy := *l.policy
-		_, _, canExpressTags := Tags(l.policy)
-		if canExpressTags && l.from.group != l.to.group {
-			// subscribe.tags will select the same tags, so hide the tag filters from Differences.
-			policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags)
-		}
-		for _, text := range Differences(&policy) {
+		for _, text := range l.differences() {
 			s.place.addNote("%s %s", l.policy.Name, text)
 		}
 	}
 }
 
+// differences is like Differences, but leaves out the tag filters if subscribe.tags will select the same tags.
+// That key applies only to images from another group.
+func (l *link) differences() []string {
+	policy := *l.policy
+	_, _, canExpressTags := Tags(l.policy)
+	if canExpressTags && l.from.group != l.to.group {
+		policy.Filters = slices.DeleteFunc(slices.Clone(policy.Filters), limitsTags)
+	}
+	return Differences(&policy)
+}
+
 // setPublishing fills in the settings of a site at headquarters. The site publishes every repository that a
 // rule sends from any registry of headquarters.
 func (s *settings) setPublishing() {
-	p := s.place
-	// deletingRules names the rules that replicate deletions, and keepingRules names the others.
-	var deletingRules, keepingRules []string
-	classifyDeletion := func(l *link) {
-		if l.policy.Deletes() {
-			deletingRules = append(deletingRules, l.policy.Name)
-		} else {
-			keepingRules = append(keepingRules, l.policy.Name)
+	for _, l := range s.tree.headquarters.outgoing() {
+		// The site's file lists the rules that send from the site, and all rules within headquarters.
+		if l.from == s.place || l.to.group == s.tree.headquarters {
+			s.addRule(l)
 		}
-	}
-
-	for _, sender := range s.tree.headquarters.places {
-		for _, l := range sender.outgoing {
-			// The file of p lists the rules that send from p, and all rules within headquarters.
-			if sender == p || l.to.group == s.tree.headquarters {
-				s.addRule(l)
-			}
-			// All members of headquarters publish the same repositories.
-			for _, text := range l.selected {
-				s.addPattern(text, l.policy.Name)
-			}
-			classifyDeletion(l)
-		}
-	}
-
-	// A deletion reaches every site only if the rules below headquarters replicate it too, so classify those
-	// rules as well.
-	for _, g := range s.tree.groups {
-		if g.isHeadquarters {
-			continue
-		}
-		for _, sender := range g.places {
-			for _, l := range sender.outgoing {
-				classifyDeletion(l)
-			}
+		// All members of headquarters publish the same repositories.
+		for _, text := range l.selected {
+			s.addPattern(text, l.policy.Name)
 		}
 	}
 
@@ -271,14 +250,33 @@ func (s *settings) setPublishing() {
 		return !slices.ContainsFunc(l.policy.Filters, func(f harbor.Filter) bool { return f.Type == "tag" })
 	}
 	if slices.ContainsFunc(slices.Concat(s.rules, s.replaced), hasNoTagFilter) {
-		p.addNote("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
+		s.place.addNote("Harbor also copies images without a tag; fanout delivers tags, and all that belongs to them")
 	}
 
 	// The file of headquarters lists the replaced rules of all sites, and not only those that addRule has
 	// collected.
 	s.replaced = s.tree.replaced
+	s.setPublishDeletes()
+}
 
-	// fanout deletes everywhere or nowhere, so it propagates deletions only if every rule does.
+// setPublishDeletes chooses the value of publish.deletes. fanout deletes everywhere or nowhere, so it
+// propagates deletions only if every rule does, including the rules below headquarters.
+func (s *settings) setPublishDeletes() {
+	links := s.tree.headquarters.outgoing()
+	for _, g := range s.tree.groups {
+		if !g.isHeadquarters {
+			links = append(links, g.outgoing()...)
+		}
+	}
+
+	var deletingRules, keepingRules []string
+	for _, l := range links {
+		if l.policy.Deletes() {
+			deletingRules = append(deletingRules, l.policy.Name)
+		} else {
+			keepingRules = append(keepingRules, l.policy.Name)
+		}
+	}
 	if len(keepingRules) == 0 {
 		s.publishDeletes = "propagate"
 		return
@@ -286,7 +284,15 @@ func (s *settings) setPublishing() {
 
 	s.publishDeletes = "ignore"
 	if len(deletingRules) > 0 {
-		p.addNote("what is deleted at headquarters is also deleted by %s, but not by %s; fanout deletes everywhere or nowhere, so the "+
+		s.place.addNote("what is deleted at headquarters is also deleted by %s, but not by %s; fanout deletes everywhere or nowhere, so the "+
 			"file says nowhere: see publish.deletes", strings.Join(deletingRules, ", "), strings.Join(keepingRules, ", "))
 	}
+}
+
+// outgoing returns the rules that send from the places of g.
+func (g *group) outgoing() (links []*link) {
+	for _, p := range g.places {
+		links = append(links, p.outgoing...)
+	}
+	return links
 }

@@ -93,8 +93,16 @@ func (s *Selection) Labels(labels []string) bool {
 		if f.Type != harbor.FilterLabel || len(f.List()) == 0 {
 			continue
 		}
-		lacksLabel := slices.ContainsFunc(f.List(), func(label string) bool { return !slices.Contains(labels, label) })
-		if !passesFilter(f, !lacksLabel) {
+		if !passesFilter(f, hasAllLabels(labels, f.List())) {
+			return false
+		}
+	}
+	return true
+}
+
+func hasAllLabels(labels, required []string) bool {
+	for _, label := range required {
+		if !slices.Contains(labels, label) {
 			return false
 		}
 	}
@@ -110,17 +118,10 @@ func (s *Selection) Labels(labels []string) bool {
 //   - individual are the known repositories that are listed in patterns by their full name, because no
 //     wildcard describes them. A similar repository that is created later will not be selected.
 func (s *Selection) Patterns(known []string) (patterns, extra, individual []string) {
-	// add keeps only the wider of two patterns if one covers the other.
-	add := func(p string) {
-		if !slices.ContainsFunc(patterns, func(q string) bool { return covers(q, p) }) {
-			patterns = slices.DeleteFunc(patterns, func(q string) bool { return covers(p, q) })
-			patterns = append(patterns, p)
-		}
-	}
 
 	for _, f := range s.nameFilters {
 		for _, p := range s.patternsAtHeadquarters(f) {
-			add(p)
+			patterns = appendWidest(patterns, p)
 		}
 	}
 
@@ -132,9 +133,9 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 
 		// Prefer a pattern to the repository's full name.
 		if filter, found := s.usableFilter(repository, known); found {
-			add(filter)
+			patterns = appendWidest(patterns, filter)
 		} else {
-			add(repository)
+			patterns = appendWidest(patterns, repository)
 			individual = append(individual, repository)
 		}
 	}
@@ -145,6 +146,17 @@ func (s *Selection) Patterns(known []string) (patterns, extra, individual []stri
 		}
 	}
 	return patterns, extra, individual
+}
+
+// appendWidest appends a pattern to a list. If one of two patterns covers the other, only the wider one is kept.
+func appendWidest(patterns []string, added string) []string {
+	for _, p := range patterns {
+		if covers(p, added) {
+			return patterns
+		}
+	}
+	patterns = slices.DeleteFunc(patterns, func(p string) bool { return covers(added, p) })
+	return append(patterns, added)
 }
 
 // usableFilter looks among the rule's own name filters for one that can serve, untranslated, as a pattern of
@@ -197,23 +209,27 @@ func (s *Selection) patternsAtHeadquarters(pattern string) (out []string) {
 
 // selectsAll reports whether pattern selects every name that matches the pattern other, which may have only
 // the wildcards * and **. For example, "mirror/**" selects all of "mirror/*/web".
+//
+// It builds a short and a deep sample name from other, and requires pattern to match both. No real name
+// contains "~", so only a wildcard in pattern can match the parts that were filled in.
 func selectsAll(pattern, other string) bool {
-	// Build two sample names from other, a short and a deep one, and require pattern to match both. For example,
-	// "a/**" gives "a/~" and "a/~~/~~/~~". No real name contains "~", so only a wildcard in pattern can match it.
-	for _, sample := range []string{"~", "~~/~~/~~"} {
-		parts := strings.Split(other, "/")
-		for i, part := range parts {
-			if part == everything {
-				parts[i] = sample
-			} else {
-				parts[i] = strings.Replace(part, "*", strings.ReplaceAll(sample, "/", "-"), 1)
-			}
-		}
-		if !matchesAny([]string{pattern}, strings.Join(parts, "/")) {
-			return false
+	short := fillWildcards(other, "~")
+	deep := fillWildcards(other, "~~/~~/~~")
+	return matchesAny([]string{pattern}, short) && matchesAny([]string{pattern}, deep)
+}
+
+// fillWildcards turns a pattern into a name, by putting filler in the place of its wildcards. A "*" can't match
+// a slash, so it gets filler with "-" instead. For example, the filler "x/y" turns "a/*/**" into "a/x-y/x/y".
+func fillWildcards(pattern, filler string) string {
+	parts := strings.Split(pattern, "/")
+	for i, part := range parts {
+		if part == everything {
+			parts[i] = filler
+		} else {
+			parts[i] = strings.Replace(part, "*", strings.ReplaceAll(filler, "/", "-"), 1)
 		}
 	}
-	return true
+	return strings.Join(parts, "/")
 }
 
 // Differences describes how fanout behaves differently from a rule, as far as that follows from the rule
@@ -236,6 +252,7 @@ func Narrower(p *harbor.Policy) (notes []string) {
 
 		switch {
 		case text == "":
+			// An empty filter limits nothing.
 		case limitsTags(f):
 			notes = append(notes, fmt.Sprintf("%s tags that match %s; fanout sends all tags of a repository, unless a group below headquarters sets subscribe.tags", verb, text))
 		case f.Type == harbor.FilterLabel:

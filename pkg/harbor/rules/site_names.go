@@ -21,14 +21,18 @@ func siteName(name string) string {
 	return strings.Trim(name[:min(len(name), maxSiteNameLength)], "._-")
 }
 
-// namePlaces names the places that got no name from a rule. It prefers the name under which some Harbor lists
-// the registry, and otherwise derives a name from the address. It also makes all names unique, by a suffix:
-// "edge", "edge-2", "edge-3".
+// namePlaces names the places (the registries) that got no name from a rule. It prefers the name under which
+// some Harbor lists the registry, and otherwise derives a name from the address. It also makes all names
+// unique.
 func (t *tree) namePlaces(harbors []Harbor) {
 	for _, h := range harbors {
 		for _, r := range h.Registries {
-			if address, err := t.address(r); err == nil && t.places[address] != nil {
-				t.places[address].name = cmp.Or(t.places[address].name, siteName(r.Name))
+			address, err := t.address(r)
+			if err != nil {
+				continue
+			}
+			if p := t.places[address]; p != nil && p.name == "" {
+				p.name = siteName(r.Name)
 			}
 		}
 	}
@@ -39,12 +43,18 @@ func (t *tree) namePlaces(harbors []Harbor) {
 		if p.hasDerivedName {
 			p.name = cmp.Or(hostName(p.url), hostName(p.externalURL), addressName(p.url))
 		}
-		name := p.name
-		for n := 2; taken[p.name]; n++ {
-			p.name = fmt.Sprintf("%s-%d", name, n)
-		}
+		p.name = uniqueName(p.name, taken)
 		taken[p.name] = true
 	}
+}
+
+// uniqueName returns the first of "name", "name-2", "name-3" and so on that is not taken.
+func uniqueName(name string, taken map[string]bool) string {
+	unique := name
+	for n := 2; taken[unique]; n++ {
+		unique = fmt.Sprintf("%s-%d", name, n)
+	}
+	return unique
 }
 
 // nameHeadquarters renames the first place of headquarters to "hq" if its name comes from addressName, such as

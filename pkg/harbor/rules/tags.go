@@ -19,6 +19,8 @@ import (
 //
 // For example, one rule sends only the tags "v*" from hq to gd, and another sends all tags but "*-rc" from gd
 // to sz. Then sz must include "v*" and exclude "*-rc".
+//
+// A place is a registry, and its incoming links are the Harbor rules that send images to it: see tree.go.
 
 // tagRule is one entry of subscribe.tags. It describes which tags a Harbor rule delivers to a group, in the
 // repositories that match one pattern.
@@ -57,10 +59,10 @@ func Tags(p *harbor.Policy) (include, exclude []string, ok bool) {
 
 		// Harbor requires a tag to match all including filters, whereas the include list requires only one
 		// match. So the list cannot express a second including filter.
-		entries, ok := tagfilter.FromPattern(f.Text(), f.Excludes())
+		entries, isExpressible := tagfilter.FromPattern(f.Text(), f.Excludes())
 		isSecondInclude := !f.Excludes() && include != nil
 		switch {
-		case !ok, isSecondInclude:
+		case !isExpressible || isSecondInclude:
 			return nil, nil, false
 		case f.Excludes():
 			exclude = append(exclude, entries...)
@@ -119,36 +121,9 @@ func (g *group) tagRules() (out []tagRule) {
 // the upstream rule whose filter is missing.
 func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 	for _, upstream := range upstreamRules {
-		if !overlaps(upstream.repositories, r.repositories) {
-			continue
+		if overlaps(upstream.repositories, r.repositories) {
+			out = append(out, r.combine(upstream))
 		}
-
-		combined := r
-		combined.ignoredRule = upstream.ignoredRule
-
-		// Intersect the repositories: use the narrower of the two patterns.
-		switch {
-		case covers(upstream.repositories, r.repositories):
-			// The pattern of r is the narrower one, and combined already has it.
-		case covers(r.repositories, upstream.repositories):
-			combined.repositories = upstream.repositories
-		case upstream.hasFilter():
-			// The patterns overlap only in part. The upstream filter would also apply to repositories outside of
-			// its own pattern, so it is dropped.
-			combined.ignoredRule = upstream.ruleName
-			upstream = tagRule{} // an entry without a filter
-		}
-
-		// Intersect the tags. The exclude lists add up, but two different include lists cannot be written as one.
-		excluded := slices.Concat(r.exclude, upstream.exclude)
-		combined.exclude = slices.Compact(slices.Sorted(slices.Values(excluded)))
-		// The entry keeps the include list of r, and takes the upstream list only if r has none.
-		if len(r.include) == 0 {
-			combined.include = upstream.include
-		} else if len(upstream.include) > 0 && !slices.Equal(upstream.include, r.include) {
-			combined.ignoredRule = upstream.ruleName
-		}
-		out = append(out, combined)
 	}
 
 	if out == nil {
@@ -157,11 +132,53 @@ func (r tagRule) intersect(upstreamRules []tagRule) (out []tagRule) {
 	return out
 }
 
+// combine returns the intersection of r and one upstream entry, whose repositories overlap.
+func (r tagRule) combine(upstream tagRule) tagRule {
+	combined := r
+	combined.ignoredRule = upstream.ignoredRule
+
+	// Use the narrower of the two patterns of repositories.
+	switch {
+	case covers(upstream.repositories, r.repositories):
+		// The pattern of r is the narrower one, and combined already has it.
+	case covers(r.repositories, upstream.repositories):
+		combined.repositories = upstream.repositories
+	case upstream.hasFilter():
+		// The patterns overlap only in part. The upstream filter would also apply to repositories outside of its
+		// own pattern, so it is ignored.
+		combined.ignoredRule = upstream.ruleName
+		combined.exclude = sortedUnion(r.exclude, nil)
+		return combined
+	}
+
+	// The exclude lists add up. Two different include lists cannot be written as one, so that of r wins.
+	combined.exclude = sortedUnion(r.exclude, upstream.exclude)
+	switch {
+	case len(r.include) == 0:
+		combined.include = upstream.include
+	case len(upstream.include) > 0 && !slices.Equal(upstream.include, r.include):
+		combined.ignoredRule = upstream.ruleName
+	}
+	return combined
+}
+
+// sortedUnion returns the elements of both lists, sorted and without duplicates.
+func sortedUnion(a, b []string) []string {
+	union := slices.Concat(a, b)
+	slices.Sort(union)
+	return slices.Compact(union)
+}
+
 // overlaps reports whether some repository name matches both patterns, which may have alternatives in braces.
 func overlaps(a, b string) bool {
-	return slices.ContainsFunc(patterns.Alternatives(a), func(x string) bool {
-		return slices.ContainsFunc(patterns.Alternatives(b), func(y string) bool { return patterns.Overlap(x, y) })
-	})
+	for _, x := range patterns.Alternatives(a) {
+		for _, y := range patterns.Alternatives(b) {
+			if patterns.Overlap(x, y) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // selectTags sets the entries of the site's subscribe.tags, and adds a note for each entry that selects more

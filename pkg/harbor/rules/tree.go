@@ -3,7 +3,7 @@ package rules
 import (
 	"cmp"
 	"fmt"
-	"maps"
+
 	"slices"
 	"strings"
 
@@ -108,30 +108,9 @@ type tree struct {
 func newTree(harbors []Harbor) (*tree, error) {
 	t := &tree{places: map[string]*place{}, addressByExternalURL: externalURLs(harbors)}
 
-	// Create a place for each registry and a link for each rule.
-	var skippedNotes []string // why rules are not converted
-	var links []*link
-	for i := range harbors {
-		h := &harbors[i]
-		own, err := t.ensurePlace(harbor.Registry{URL: h.URL, Type: "harbor"})
-		if err != nil {
-			return nil, err
-		}
-		own.repositories = h.Repositories
-		own.externalURL = h.ExternalURL
-
-		for j := range h.Policies {
-			l, note, err := t.newLink(own, &h.Policies[j])
-			if err != nil {
-				return nil, err
-			}
-			if note != "" {
-				skippedNotes = append(skippedNotes, note)
-			}
-			if l != nil {
-				links = append(links, l)
-			}
-		}
+	links, skippedNotes, err := t.createPlacesAndLinks(harbors)
+	if err != nil {
+		return nil, err
 	}
 
 	slices.SortStableFunc(links, func(a, b *link) int { return cmp.Compare(a.policy.Name, b.policy.Name) })
@@ -165,27 +144,57 @@ func newTree(harbors []Harbor) (*tree, error) {
 	return t, nil
 }
 
+// createPlacesAndLinks creates a place for each registry, and returns a link for each rule that can be
+// converted. skippedNotes explain why the other rules can't.
+func (t *tree) createPlacesAndLinks(harbors []Harbor) (links []*link, skippedNotes []string, err error) {
+	for i := range harbors {
+		h := &harbors[i]
+		own, err := t.ensurePlace(harbor.Registry{URL: h.URL, Type: "harbor"})
+		if err != nil {
+			return nil, nil, err
+		}
+		own.repositories = h.Repositories
+		own.externalURL = h.ExternalURL
+
+		for j := range h.Policies {
+			l, note, err := t.newLink(own, &h.Policies[j])
+			if err != nil {
+				return nil, nil, err
+			}
+			if l == nil {
+				skippedNotes = append(skippedNotes, note)
+				continue
+			}
+			links = append(links, l)
+		}
+	}
+	return links, skippedNotes, nil
+}
+
 // externalURLs returns the map for tree.addressByExternalURL. A Harbor has up to two addresses: Harbor.URL, at
 // which its rules were read, and Harbor.ExternalURL, which it gives to its users. Both map to Harbor.URL, so
 // that they lead to the same place.
-//
-// An external address that two Harbors share is ambiguous, so it maps to itself.
 func externalURLs(harbors []Harbor) map[string]string {
+	// Errors for Harbor.URL are ignored here, since ensurePlace reports them later.
 	out := map[string]string{}
-	readAddresses := map[string]string{}
 	for _, h := range harbors {
-		url, _ := harbor.CleanURL(h.URL) // newTree reports an invalid URL when it creates the place
-		readAddresses[url] = url
-		if external, err := harbor.CleanURL(h.ExternalURL); err == nil {
-			if _, isDuplicate := out[external]; isDuplicate {
-				url = external
-			}
-			out[external] = url
+		external, err := harbor.CleanURL(h.ExternalURL)
+		if err != nil {
+			continue
 		}
+		if _, isShared := out[external]; isShared {
+			// An external address that two Harbors share is ambiguous, so it maps to itself.
+			out[external] = external
+			continue
+		}
+		out[external], _ = harbor.CleanURL(h.URL)
 	}
 
-	// If one Harbor's URL is another Harbor's external address, the URL wins.
-	maps.Copy(out, readAddresses)
+	// The URLs are added last, so that one Harbor's URL wins over another Harbor's external address.
+	for _, h := range harbors {
+		url, _ := harbor.CleanURL(h.URL)
+		out[url] = url
+	}
 	return out
 }
 
@@ -216,6 +225,8 @@ func (t *tree) ensurePlace(r harbor.Registry) (*place, error) {
 		p.insecure = true
 	}
 	p.name = cmp.Or(p.name, siteName(r.Name))
+
+	// For some providers, Harbor stores the address of an API, which serves no images. Note that only once.
 	if !r.HasImages() && !p.isAPIAddress {
 		p.isAPIAddress = true
 		p.addNote("%s is not the registry's own address: set registry.url to the one that docker push uses", address)
@@ -231,8 +242,9 @@ func (t *tree) newLink(ruleOwner *place, policy *harbor.Policy) (_ *link, note s
 		remoteRegistry = policy.Source
 	}
 
+	isReplacedByFanout := policy.ReplacedAs() != ""
 	switch {
-	case !policy.Enabled && policy.ReplacedAs() == "":
+	case !policy.Enabled && !isReplacedByFanout:
 		return nil, policy.Name + " is disabled in Harbor, and was left out", nil
 	case policy.Pulls() && remoteRegistry.Type != "harbor":
 		return nil, fmt.Sprintf("%s fetches images from %s (%s), which is no site: leave this rule enabled", policy.Name, remoteRegistry.Name, remoteRegistry.Type), nil
@@ -284,8 +296,7 @@ func reachableFrom(from *place) map[*place]bool {
 	return seen
 }
 
-// formGroups puts places that get images from each other into one group, and chooses headquarters. Among the
-// groups that receive no images, headquarters is the group whose images reach the most places.
+// formGroups puts places that get images from each other into one group, and chooses headquarters.
 func (t *tree) formGroups() {
 	reached := map[*place]map[*place]bool{}
 	for _, p := range t.places {
@@ -293,7 +304,8 @@ func (t *tree) formGroups() {
 	}
 
 	for _, p := range t.sortedPlaces() {
-		if p.group != nil || len(p.incoming)+len(p.outgoing) == 0 {
+		hasLinks := len(p.incoming) > 0 || len(p.outgoing) > 0
+		if p.group != nil || !hasLinks {
 			continue
 		}
 
@@ -309,10 +321,15 @@ func (t *tree) formGroups() {
 		t.groups = append(t.groups, g)
 	}
 
-	// Choose headquarters. The places of a group all reach the same places, so its first place stands for the
-	// group.
+	t.chooseHeadquarters(reached)
+}
+
+// chooseHeadquarters chooses, among the groups that receive no images, the one whose images reach the most
+// places. reached has the result of reachableFrom for each place.
+func (t *tree) chooseHeadquarters(reached map[*place]map[*place]bool) {
 	maxReached := -1
 	for _, g := range t.groups {
+		// The places of a group all reach the same places, so its first place stands for the group.
 		n := len(reached[g.places[0]])
 		if len(g.senders()) == 0 && n > maxReached {
 			t.headquarters = g
@@ -381,7 +398,12 @@ func (t *tree) assignParent(g *group) {
 // sites returns the places that become sites. Headquarters comes first, and each group comes before the groups
 // below it.
 func (t *tree) sites() (out []*place) {
-	groups := slices.DeleteFunc(slices.Clone(t.groups), func(g *group) bool { return !g.isHeadquarters && g.parent == nil })
+	var groups []*group
+	for _, g := range t.groups {
+		if g.isHeadquarters || g.parent != nil {
+			groups = append(groups, g)
+		}
+	}
 	slices.SortStableFunc(groups, func(a, b *group) int {
 		return cmp.Or(cmp.Compare(a.depth, b.depth), cmp.Compare(a.path(), b.path()))
 	})
