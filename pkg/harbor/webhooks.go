@@ -79,26 +79,39 @@ func (c *Client) EnsureWebhook(ctx context.Context, p Project, w Webhook, dryRun
 		return "", err
 	}
 
-	i := slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.targetIndex(w.Address) >= 0 })
-	if i < 0 {
-		// The agent's address may have changed, so look for the name.
-		i = slices.IndexFunc(policies, func(policy hookPolicy) bool { return policy.Name == w.Name })
-	}
-	if i < 0 {
-		if !dryRun {
-			err = c.createHook(ctx, p, w)
+	policy, exists := findPolicy(policies, w)
+	if !exists {
+		if dryRun {
+			return Created, nil
 		}
-		return Created, err
+		return Created, c.createHook(ctx, p, w)
 	}
 
-	policy := policies[i]
 	if changed := policy.applyWebhook(w); !changed {
 		return Unchanged, nil
 	}
-	if !dryRun {
-		_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("%s/%d", hooksPath(p), policy.ID), policy, nil)
+	if dryRun {
+		return Updated, nil
 	}
+	_, err = c.call(ctx, http.MethodPut, fmt.Sprintf("%s/%d", hooksPath(p), policy.ID), policy, nil)
 	return Updated, err
+}
+
+// findPolicy returns the policy that can serve as the webhook w. It prefers a policy with w's address.
+func findPolicy(policies []hookPolicy, w Webhook) (_ hookPolicy, found bool) {
+	for _, h := range policies {
+		if h.targetIndex(w.Address) >= 0 {
+			return h, true
+		}
+	}
+
+	// The agent's address may have changed, so look for the name.
+	for _, h := range policies {
+		if h.Name == w.Name {
+			return h, true
+		}
+	}
+	return hookPolicy{}, false
 }
 
 // maxProjectsForSecret is how many projects WebhookSecret searches. A few are enough, since a setup gives the
@@ -169,10 +182,7 @@ func (c *Client) DisableWebhook(ctx context.Context, p Project, w Webhook) (Chan
 	return change, nil
 }
 
-// ownPolicies returns the policies of a project that belong to w. A policy belongs to w in two cases:
-//   - It has w's name.
-//   - Its only target is w's address. But several sites can share an address, so fanout-hq-a does not own a
-//     policy that is named after another site, such as fanout-hq-b.
+// ownPolicies returns the policies of a project that belong to w, and so may be removed or disabled.
 func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookPolicy, error) {
 	policies, err := c.hookPolicies(ctx, p)
 	if err != nil {
@@ -181,14 +191,36 @@ func (c *Client) ownPolicies(ctx context.Context, p Project, w Webhook) ([]hookP
 
 	var own []hookPolicy
 	for _, h := range policies {
-		onlyThisAddress := h.targetIndex(w.Address) >= 0 && len(h.Targets) == 1
-		namedAfterOtherSite := w.Name != WebhookName(noSite) && strings.HasPrefix(h.Name, WebhookName(noSite)+"-")
-		isOwnByAddress := onlyThisAddress && !namedAfterOtherSite
-		if h.Name == w.Name || isOwnByAddress {
+		if h.belongsTo(w) {
 			own = append(own, h)
 		}
 	}
 	return own, nil
+}
+
+// belongsTo reports whether the policy is w's own. That is stricter than the match in EnsureWebhook, which
+// uses any policy with w's address: a policy that others use too must not be removed.
+func (h *hookPolicy) belongsTo(w Webhook) bool {
+	if h.Name == w.Name {
+		return true
+	}
+
+	hasOnlyThisAddress := len(h.Targets) == 1 && h.targetIndex(w.Address) >= 0
+	if !hasOnlyThisAddress {
+		return false
+	}
+	if w.Name == WebhookName(noSite) {
+		return true // w names no site, so the address alone decides.
+	}
+
+	// Several sites can share an address, so fanout-hq-a does not own fanout-hq-b.
+	_, isNamedAfterOtherSite := h.site()
+	return !isNamedAfterOtherSite
+}
+
+// site returns the site after which the policy is named: hq-a for fanout-hq-a.
+func (h *hookPolicy) site() (site string, found bool) {
+	return strings.CutPrefix(h.Name, WebhookName(noSite)+"-")
 }
 
 // createHook creates the webhook w in a project. If a webhook with that name exists already, createHook
@@ -251,7 +283,7 @@ func (c *Client) WithoutWebhook(ctx context.Context, projects []Project) ([]stri
 	for i, p := range projects {
 		g.Go(func() error {
 			policies, err := c.hookPolicies(ctx, p)
-			hasWebhook[i] = slices.ContainsFunc(policies, hookPolicy.reportsToAgent)
+			hasWebhook[i] = slices.ContainsFunc(policies, func(h hookPolicy) bool { return h.reportsToAgent() })
 			return err
 		})
 	}
@@ -289,7 +321,7 @@ func WebhookName(site string) string { return strings.TrimSuffix("fanout-"+site,
 func (c *Client) WebhookSites(ctx context.Context, p Project) (sites []string, err error) {
 	policies, err := c.hookPolicies(ctx, p)
 	for _, h := range policies {
-		if site, found := strings.CutPrefix(h.Name, WebhookName(noSite)+"-"); found {
+		if site, found := h.site(); found {
 			sites = append(sites, site)
 		}
 	}

@@ -41,10 +41,10 @@ const (
 // site which trusts only the old authority accept the successor: see Adopt and verifyChain. The old authority
 // stays trusted until RetireCA retires it.
 type Authority struct {
-	*authority
-	env       *env.Env            // provides the clock; nil means the machine's clock
-	changedAt time.Time           // the modification time of ca.crt
-	retired   []*x509.Certificate // the certificates of RetiredFile
+	*authority                     // the content of ca.crt and ca.key
+	env        *env.Env            // provides the clock; nil means the machine's clock
+	changedAt  time.Time           // the modification time of ca.crt
+	retired    []*x509.Certificate // the certificates of RetiredFile
 }
 
 // LoadAuthority reads the authority in a directory. The directory was created by InitCA, or contains an
@@ -67,21 +67,25 @@ func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("loading authority: %w", err)
 	}
-	a := &Authority{authority: ca, env: e, changedAt: fi.ModTime()}
 
-	// The file of retired authorities is optional.
 	file := filepath.Join(dir, RetiredFile)
-	retiredPEM, err := readPEM("retired CA", file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return a, nil
-	}
-	if err == nil {
-		a.retired, err = parseCerts(retiredPEM)
-	}
+	retired, err := readRetiredAuthorities(file)
 	if err != nil {
 		return nil, fmt.Errorf("loading authority: %s: %w", file, err)
 	}
-	return a, nil
+	return &Authority{authority: ca, env: e, changedAt: fi.ModTime(), retired: retired}, nil
+}
+
+// readRetiredAuthorities reads the file of retired authorities, which is optional.
+func readRetiredAuthorities(file string) ([]*x509.Certificate, error) {
+	data, err := readPEM("retired CA", file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return parseCerts(data)
 }
 
 // Changed returns when the authority was last changed, which is the modification time of its ca.crt.
@@ -183,11 +187,15 @@ func Trusted(certs []*x509.Certificate) []*x509.Certificate {
 //   - The site trusts its key already.
 //   - A trusted authority has signed its key, directly or through other received certificates.
 func Adopt(received, trusted []*x509.Certificate) []*x509.Certificate {
-	trustedKeys := map[string]bool{}
-	for _, c := range append(signedBy(received, trusted), trusted...) {
-		trustedKeys[string(KeySum(c))] = true
+	// Keys are compared, and not certificates. A successor has two certificates for its key: a self-signed one,
+	// and one that the old authority has signed.
+	acceptedKeys := map[string]bool{}
+	for _, c := range slices.Concat(trusted, signedBy(received, trusted)) {
+		acceptedKeys[string(KeySum(c))] = true
 	}
-	return slices.DeleteFunc(Trusted(received), func(c *x509.Certificate) bool { return !trustedKeys[string(KeySum(c))] })
+
+	isUnrelated := func(c *x509.Certificate) bool { return !acceptedKeys[string(KeySum(c))] }
+	return slices.DeleteFunc(Trusted(received), isUnrelated)
 }
 
 // EncodePEM encodes certificates as the content of a PEM file.
@@ -259,10 +267,13 @@ func verifyChain(chain []*x509.Certificate, bundle *x509bundle.Bundle, now time.
 // successors returns the authorities in certs that a trusted authority has signed, directly or through other
 // successors. Only authorities of the trust domain td that are valid at now count.
 func successors(certs, trusted []*x509.Certificate, td spiffeid.TrustDomain, now time.Time) []*x509.Certificate {
-	candidates := slices.DeleteFunc(slices.Clone(certs), func(c *x509.Certificate) bool {
+	var candidates []*x509.Certificate
+	for _, c := range certs {
 		isAuthorityOfDomain := c.IsCA && len(c.URIs) == 1 && c.URIs[0].String() == td.IDString()
-		return !isAuthorityOfDomain || checkTimes(c, now) != nil
-	})
+		if isAuthorityOfDomain && checkTimes(c, now) == nil {
+			candidates = append(candidates, c)
+		}
+	}
 	return signedBy(candidates, trusted)
 }
 

@@ -152,13 +152,18 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	chain := certPEM(der)
-	for _, c := range ca.intermediates() {
-		chain = append(chain, certPEM(c.Raw)...)
-	}
+	chainPEM := append(certPEM(der), EncodePEM(ca.intermediates())...)
 
-	if err := os.MkdirAll(opts.OutDir, 0o755); err != nil {
+	if err := writeIssued(opts.OutDir, caFileContent, keyPEM, chainPEM); err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
+	}
+	return nil
+}
+
+// writeIssued writes ca.crt, tls.key and tls.crt to dir, which it creates if necessary.
+func writeIssued(dir string, caPEM, keyPEM, chainPEM []byte) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
 	}
 
 	// The files are replaced one after another, so a reader may see the new key with the old certificate. A
@@ -168,13 +173,13 @@ func Issue(caDir string, id ID, opts IssueOptions) error {
 		data []byte
 		mode os.FileMode
 	}{
-		{CACertFile, caFileContent, 0o644},
+		{CACertFile, caPEM, 0o644},
 		{KeyFile, keyPEM, 0o600},
-		{CertFile, chain, 0o644},
+		{CertFile, chainPEM, 0o644},
 	}
 	for _, f := range outFiles {
-		if err := writeFile(filepath.Join(opts.OutDir, f.name), f.data, f.mode); err != nil {
-			return fmt.Errorf("issuing certificate: %w", err)
+		if err := writeFile(filepath.Join(dir, f.name), f.data, f.mode); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -225,21 +230,29 @@ func loadCA(dir, trustDomain string, now time.Time) (*authority, error) {
 func loadCAKeyPair(dir, certPath string, certBytes []byte) (tls.Certificate, error) {
 	keyPath := filepath.Join(dir, CAKeyFile)
 	keyBytes, readErr := readPEM("CA key", keyPath)
-	pair, matchErr := tls.X509KeyPair(certBytes, keyBytes)
-
-	// If replaceCA was interrupted, the key that matches the certificate is still in nextKeyFile.
-	nextKeyBytes, nextReadErr := readPEM("CA key", filepath.Join(dir, nextKeyFile))
-	if matchErr != nil && nextReadErr == nil {
-		if nextPair, err := tls.X509KeyPair(certBytes, nextKeyBytes); err == nil {
-			return nextPair, nil
-		}
-	}
-
 	if readErr != nil {
-		return tls.Certificate{}, readErr
+		return pairWithNextKey(dir, certBytes, readErr)
 	}
-	if matchErr != nil {
-		return tls.Certificate{}, fmt.Errorf("CA %s and %s: %w: %w", certPath, keyPath, ErrKeyMismatch, matchErr)
+
+	pair, err := tls.X509KeyPair(certBytes, keyBytes)
+	if err != nil {
+		mismatch := fmt.Errorf("CA %s and %s: %w: %w", certPath, keyPath, ErrKeyMismatch, err)
+		return pairWithNextKey(dir, certBytes, mismatch)
+	}
+	return pair, nil
+}
+
+// pairWithNextKey pairs the authority's certificate with the key in nextKeyFile. That file has the matching key
+// if the replacement of the authority (replaceCA) was interrupted. If it has not, pairWithNextKey returns keyErr,
+// the reason why ca.key could not be used.
+func pairWithNextKey(dir string, certBytes []byte, keyErr error) (tls.Certificate, error) {
+	keyBytes, err := readPEM("CA key", filepath.Join(dir, nextKeyFile))
+	if err != nil {
+		return tls.Certificate{}, keyErr
+	}
+	pair, err := tls.X509KeyPair(certBytes, keyBytes)
+	if err != nil {
+		return tls.Certificate{}, keyErr
 	}
 	return pair, nil
 }
@@ -261,24 +274,13 @@ func newAuthority(
 		return nil, fmt.Errorf("the key of CA %s cannot sign", certPath)
 	case !cert.IsCA:
 		return nil, fmt.Errorf("%s is not the certificate of an authority", certPath)
-	case len(cert.URIs) != 1 && trustDomain == "":
-		return nil, fmt.Errorf("CA %s names no trust domain (a single URI spiffe://NAME)", certPath)
 	}
 
-	// If the certificate names a trust domain, it must agree with the one that the caller expects.
-	if len(cert.URIs) == 1 {
-		td, err := spiffeid.TrustDomainFromURI(cert.URIs[0])
-		if err != nil {
-			return nil, fmt.Errorf("CA %s: %w", certPath, err)
-		}
-		if trustDomain != "" && td.Name() != trustDomain {
-			return nil, fmt.Errorf("CA %s is of trust domain %q, want %q: %w", certPath, td.Name(), trustDomain,
-				ErrTrustDomain)
-		}
-		trustDomain = td.Name()
+	domainName, err := trustDomainOfCA(cert, certPath, trustDomain)
+	if err != nil {
+		return nil, err
 	}
-
-	td, err := parseTrustDomain(trustDomain)
+	td, err := parseTrustDomain(domainName)
 	if err != nil {
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
 	}
@@ -291,6 +293,26 @@ func newAuthority(
 		return nil, fmt.Errorf("CA %s: %w", certPath, err)
 	}
 	return &authority{cert: cert, certsPEM: certBytes, certs: all, key: key, trustDomain: td}, nil
+}
+
+// trustDomainOfCA returns the trust domain of an authority. Its certificate or the caller (expected) must name
+// one. If both do, they must agree. certPath is for use in errors.
+func trustDomainOfCA(cert *x509.Certificate, certPath, expected string) (string, error) {
+	if namesDomain := len(cert.URIs) == 1; !namesDomain {
+		if expected == trustDomainFromCert {
+			return "", fmt.Errorf("CA %s names no trust domain (a single URI spiffe://NAME)", certPath)
+		}
+		return expected, nil
+	}
+
+	td, err := spiffeid.TrustDomainFromURI(cert.URIs[0])
+	if err != nil {
+		return "", fmt.Errorf("CA %s: %w", certPath, err)
+	}
+	if expected != trustDomainFromCert && td.Name() != expected {
+		return "", fmt.Errorf("CA %s is of trust domain %q, want %q: %w", certPath, td.Name(), expected, ErrTrustDomain)
+	}
+	return td.Name(), nil
 }
 
 // expiryFor returns when a certificate expires that ca issues at now. A ttl of 0 means DefaultTTL, shortened
@@ -342,7 +364,8 @@ func caFileForOutDir(dir string, ca *authority) ([]byte, error) {
 			return existingPEM, nil
 		}
 	}
-	if len(Adopt(ca.certs, certs)) > 0 {
+	// Adopt returns those of ca's authorities that a site which trusts certs would accept.
+	if hasPredecessor := len(Adopt(ca.certs, certs)) > 0; hasPredecessor {
 		return ca.certsPEM, nil // the authority was rotated since the file was written
 	}
 	return nil, fmt.Errorf("%s %w and holds other authorities; append this one to it or move it away", path,
