@@ -135,7 +135,7 @@ func (f *Follower) storeBookmarkIfDue(snap *catalog.Snapshot) {
 	}
 	f.lastBookmarkAt = time.Now()
 
-	// Reached is the revision up to which the Follower has handled all records.
+	// Reached is the revision up to which every record is either delivered or pending.
 	mark := bookmark{Epoch: snap.Position().GetEpoch(), Revision: f.Refs.Reached(), Terms: f.deliveryConditions(snap)}
 	mark.Sum, _ = snap.SumAt(mark.Revision)
 	mark.Open = f.openRefs()

@@ -300,8 +300,8 @@ const recentRecordAge = 10 * time.Minute
 func (f *Follower) queueOrDefer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	ref := catalog.RefOf(record)
 	if refs.BasePriority(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG {
-		// The record is urgent, so it may overtake deferred records. Refs must know that its revision is then
-		// handled out of turn.
+		// The record is urgent, so it may overtake deferred records. Note that its revision is handled even
+		// if those around it are not.
 		f.QueueRecord(snap, record)
 		f.Refs.NoteOutOfTurn(record.GetRevision())
 		return

@@ -22,6 +22,9 @@ import (
 // An old tag is one that a registry of headquarters had before the agent. The base is the digest and the
 // revision that this site last stored as correct for a tag. An unkept tag is one that the group's subscription
 // does not select.
+//
+// In refFacts, wanted is the record as it applies to this group, or nil. state is what this site has stored
+// about the ref. observed is the digest that the registry serves, or empty if the tag is missing.
 
 // leaveDifferent notes that a tag differs from its record and stays so. The site reports the ref with the given state,
 // reason and cause.
@@ -48,15 +51,24 @@ func (r *Reconciler) leaveUnread(facts *refFacts, err error) error {
 
 	r.Refs.EndPublish(facts.ref, catalog.TagDigest(facts.wanted))
 
-	// An earlier version of the agent may have published the tag from this closed repository. The site need not
-	// have the image of such a tag.
-	publishedHere := r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site
-	hasUnexpiredImage := facts.wanted != nil && !facts.wanted.GetDeleted() && !catalog.Optional(facts.wanted)
-	if hasUnexpiredImage && !publishedHere && r.Desired.Keeps(facts.ref) {
+	if r.needsImageInClosed(facts) {
 		return err
 	}
 	r.markDone(facts)
 	return nil
+}
+
+// needsImageInClosed reports whether this site should have the image of a ref whose repository is closed.
+func (r *Reconciler) needsImageInClosed(facts *refFacts) bool {
+	hasImage := facts.wanted != nil && !facts.wanted.GetDeleted()
+	hasExpired := catalog.Optional(facts.wanted)
+	if !hasImage || hasExpired {
+		return false
+	}
+	if r.Config.Headquarters() && facts.wanted.GetOrigin() == r.Config.Site {
+		return false // An earlier version of the agent has published the tag from this closed repository.
+	}
+	return r.Desired.Keeps(facts.ref)
 }
 
 // reportDrift reports a tag that differs from its record, and leaves it as it is.
@@ -69,6 +81,8 @@ func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict r
 
 	// The tag is newer than the record, because headquarters was restored from a backup.
 	if facts.BaseIsNewer {
+		// The cause is built from the catalog's full record, and from the image that this site has last put. If
+		// one of them is unknown, the facts stand in for it.
 		record, _ := r.Desired.Record(facts.ref)
 		image := cmp.Or(facts.state.LastChange(facts.observed).GetDigest(), facts.observed)
 		newer := causes.NewerThanBackup(cmp.Or(record, facts.wanted), image)
@@ -84,7 +98,10 @@ func (r *Reconciler) reportDrift(ctx context.Context, facts *refFacts, verdict r
 // warnDeleted warns that the newest image or the live release was deleted in this registry. A retention rule
 // may do that every night, so it warns only once for each image, and not at all for signatures.
 func (r *Reconciler) warnDeleted(facts *refFacts, verdict reconcile.Verdict) {
-	if catalog.SignedDigest(facts.ref.Tag) != "" || !r.Refs.NoteDeleted(facts.ref, catalog.TagDigest(facts.wanted)) {
+	if isSignature := catalog.SignedDigest(facts.ref.Tag) != ""; isSignature {
+		return
+	}
+	if isFirstTime := r.Refs.NoteDeleted(facts.ref, catalog.TagDigest(facts.wanted)); !isFirstTime {
 		return
 	}
 
@@ -97,23 +114,10 @@ func (r *Reconciler) warnDeleted(facts *refFacts, verdict reconcile.Verdict) {
 }
 
 // leaveForeign handles a tag that does not belong to the catalog. It leaves the tag alone, and stores what
-// will be useful later:
-//
-//   - For a tag from before the agent, it stores the digest, so that a push to the tag is noticed.
-//   - For any other tag, it indexes the content, so that other images can use it without a fetch.
+// will be useful later.
 func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
-	if r.isUnrecordedOld(facts) {
-		if err := r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.askedAt); err != nil {
-			return err
-		}
-	} else {
-		indexed, err := r.Content.IsIndexed(facts.ref.Repository, facts.observed)
-		if err != nil {
-			return err
-		}
-		if !indexed {
-			r.Index(ctx, facts.ref)
-		}
+	if err := r.rememberForeign(ctx, facts); err != nil {
+		return err
 	}
 
 	if facts.wanted.GetDeleted() && facts.observed != "" {
@@ -126,6 +130,23 @@ func (r *Reconciler) leaveForeign(ctx context.Context, facts *refFacts) error {
 		return nil
 	}
 	r.markDone(facts)
+	return nil
+}
+
+// rememberForeign stores the digest of an old tag, so that a push to the tag is noticed. For any other tag, it
+// indexes the content, so that other images can use it without a fetch.
+func (r *Reconciler) rememberForeign(ctx context.Context, facts *refFacts) error {
+	if r.isUnrecordedOld(facts) {
+		return r.Refs.SetOldDigest(facts.ref, facts.state, facts.observed, facts.askedAt)
+	}
+
+	isIndexed, err := r.Content.IsIndexed(facts.ref.Repository, facts.observed)
+	if err != nil {
+		return err
+	}
+	if !isIndexed {
+		r.Index(ctx, facts.ref)
+	}
 	return nil
 }
 
@@ -148,16 +169,17 @@ func (r *Reconciler) isUnrecordedOld(facts *refFacts) bool {
 // leaveEqual handles a tag that needs no change. It brings the stored state up to date, and compares the
 // referrers.
 func (r *Reconciler) leaveEqual(ctx context.Context, facts *refFacts) error {
-	isAbsent := facts.state.Known && facts.observed == ""
-	if facts.Unkept && isAbsent {
-		return r.Refs.MarkTrimmed(facts.ref, facts.wanted.GetRevision())
-	}
+	isStoredButMissing := facts.state.Known && facts.observed == ""
 	if facts.Unkept {
+		if isStoredButMissing {
+			// The tag is gone, as if this site had trimmed (removed) it.
+			return r.Refs.MarkTrimmed(facts.ref, facts.wanted.GetRevision())
+		}
 		r.Refs.Dismiss(facts.ref, facts.wanted.GetRevision())
 		return nil
 	}
 
-	isMissingOld := facts.wanted == nil && isAbsent && facts.state.IsOld()
+	isMissingOld := facts.wanted == nil && isStoredButMissing && facts.state.IsOld()
 	if isMissingOld && r.Config.Headquarters() {
 		return r.History.ForgetOld(ctx, facts.ref)
 	}

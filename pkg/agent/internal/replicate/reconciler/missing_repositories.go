@@ -75,10 +75,14 @@ func (m *Missing) Search(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 
-	// A test has a result if it succeeds (the repository exists), or if the registry demands that the
-	// repository be created (it is missing). After any other error, or without a test, the repository keeps
-	// its previous result.
-	repos := m.neededRepositories()
+	missing := m.findMissing(ctx, m.neededRepositories())
+	wasMissing := m.Explainer.Missing.Replace(missing)
+	m.updatePendingRefs(wasMissing, missing)
+}
+
+// findMissing tests the first MaxSearched repositories, and returns the set of the missing ones. A repository
+// keeps its previous result if it is not tested, or if its test fails for another reason.
+func (m *Missing) findMissing(ctx context.Context, repos []string) map[string]bool {
 	isMissing := make([]bool, len(repos))
 	var g errgroup.Group
 	g.SetLimit(queue.PerRepository)
@@ -89,8 +93,11 @@ func (m *Missing) Search(ctx context.Context) {
 		}
 		g.Go(func() error {
 			err := m.tryRepository(ctx, repo)
-			if err == nil || m.Explainer.MustCreate(err) {
-				isMissing[i] = err != nil
+			switch {
+			case err == nil:
+				isMissing[i] = false
+			case m.Explainer.MustCreate(err):
+				isMissing[i] = true
 			}
 			return nil
 		})
@@ -103,8 +110,7 @@ func (m *Missing) Search(ctx context.Context) {
 			missing[repo] = true
 		}
 	}
-	wasMissing := m.Explainer.Missing.Replace(missing)
-	m.updatePendingRefs(wasMissing, missing)
+	return missing
 }
 
 // updatePendingRefs applies the result of a search to the refs that have failed because of a missing
@@ -143,19 +149,19 @@ func (m *Missing) neededRepositories() []string {
 		}
 	}
 
-	for repo := range needed {
-		if m.Desired.Shadows(repo) {
-			delete(needed, repo)
-		}
-	}
+	maps.DeleteFunc(needed, func(repo string, _ bool) bool { return m.Desired.Shadows(repo) })
 
 	// The repositories that are known to be missing come first, since a search tests only the first
 	// MaxSearched.
-	repos := slices.DeleteFunc(m.Explainer.Missing.All(), func(repo string) bool { return !needed[repo] })
-	for _, repo := range repos {
-		delete(needed, repo)
+	var knownMissing []string
+	for _, repo := range m.Explainer.Missing.All() {
+		if needed[repo] {
+			knownMissing = append(knownMissing, repo)
+			delete(needed, repo)
+		}
 	}
-	return append(repos, slices.Sorted(maps.Keys(needed))...)
+	others := slices.Sorted(maps.Keys(needed))
+	return slices.Concat(knownMissing, others)
 }
 
 // tryRepository uploads a blob of two bytes to a repository. Only an upload reveals whether the registry

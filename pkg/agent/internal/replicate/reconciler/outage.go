@@ -44,23 +44,9 @@ type Monitor struct {
 // Run checks the registry until ctx ends: at regular intervals, and whenever Recheck is set.
 func (m *Monitor) Run(ctx context.Context) {
 	for {
-		checkCtx, cancel := context.WithTimeout(ctx, local.CheckEvery)
-		err := m.Ping(checkCtx)
-		if err == nil {
-			// The registry may have been wiped or restored since the last check.
-			if _, markerErr := m.CheckMarker(checkCtx); markerErr != nil {
-				m.Logger.Debug("the registry's marker was not checked", "error", markerErr)
-			}
-		}
-		cancel()
+		err := m.check(ctx)
 		if ctx.Err() != nil {
 			return
-		}
-
-		// A rate limit is no outage, since the registry still answers. Besides, the sweep that follows an
-		// outage would run into the limit again.
-		if errors.Is(err, registry.ErrTooMany) {
-			err = nil
 		}
 		m.SetRegistryError(err)
 
@@ -68,10 +54,34 @@ func (m *Monitor) Run(ctx context.Context) {
 		if err != nil {
 			interval = outageCheckInterval
 		}
-		if _, alive := m.Recheck.Wait(ctx, outageCheckInterval/2, m.Env.Between(interval/2, interval)); !alive {
+		const minWait = outageCheckInterval / 2
+		maxWait := m.Env.Between(interval/2, interval) // a random time in that range
+		if _, alive := m.Recheck.Wait(ctx, minWait, maxWait); !alive {
 			return
 		}
 	}
+}
+
+// check returns an error if the registry is down. If it works, check also finds out whether it was wiped or
+// restored since the last check.
+func (m *Monitor) check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, local.CheckEvery)
+	defer cancel()
+
+	err := m.Ping(ctx)
+	if errors.Is(err, registry.ErrTooMany) {
+		// A rate limit is no outage, since the registry still answers. Besides, the sweep that follows an
+		// outage would run into the limit again.
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	if _, err := m.CheckMarker(ctx); err != nil {
+		m.Logger.Debug("the registry's marker was not checked", "error", err)
+	}
+	return nil
 }
 
 // SetRegistryError notes the result of a check. When the registry answers again after an outage, it calls
@@ -95,7 +105,7 @@ func (m *Monitor) SetRegistryError(err error) {
 	}
 
 	m.Report.Set()
-	if err != nil {
+	if isDown {
 		m.Events.ReportError("RegistryUnavailable", "" /* ref */, "" /* prefix */, err)
 		return
 	}

@@ -30,22 +30,33 @@ func (r *Reconciler) checkPullable(ctx context.Context, facts *refFacts, refusal
 		return r.Refs.ClearUnserved(facts.ref)
 	}
 
-	// The registry can also refuse single platforms of an index. Each platform costs a request, so the quick
-	// check for a sweep (queue.Swept) skips them, unless the image was refused before.
-	if refusal == nil && desired.IsIndex(facts.wanted.GetTarget()) {
-		if facts.why != queue.Swept || r.Refs.Unserved(facts.ref) != "" {
-			refusal = r.Registry.CheckPlatforms(ctx, facts.ref, facts.observed)
-		}
+	pullErr := refusal
+	if pullErr == nil && r.shouldCheckPlatforms(facts) {
+		pullErr = r.Registry.CheckPlatforms(ctx, facts.ref, facts.observed)
 	}
 
 	switch {
-	case refusal == nil:
+	case pullErr == nil:
 		return r.Refs.ClearUnserved(facts.ref)
-	case !errors.Is(refusal, registry.ErrPullRule):
-		return refusal
+	case errors.Is(pullErr, registry.ErrPullRule):
+		refused := r.Registry.HandleRefusal(ctx, facts.ref, facts.observed, pullErr)
+		return r.Refs.SetUnserved(facts.ref, facts.wanted.GetRevision(), facts.observed, refused)
+	default:
+		return pullErr
 	}
-	refused := r.Registry.HandleRefusal(ctx, facts.ref, facts.observed, refusal)
-	return r.Refs.SetUnserved(facts.ref, facts.wanted.GetRevision(), facts.observed, refused)
+}
+
+// shouldCheckPlatforms reports whether the pull of each platform must be tried, since a registry can also refuse
+// single platforms of an index.
+func (r *Reconciler) shouldCheckPlatforms(facts *refFacts) bool {
+	if !desired.IsIndex(facts.wanted.GetTarget()) {
+		return false
+	}
+	if facts.why != queue.Swept {
+		return true
+	}
+	// Each platform costs a request, so the quick check for a sweep skips them, unless the image was refused before.
+	return r.Refs.Unserved(facts.ref) != ""
 }
 
 // refusalWait returns how long to wait before a refused pull is tried again. The agent must poll, since no
@@ -55,22 +66,12 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 
 	// If the refused image belongs to another ref of the same rollout, this ref can wait long. The other ref
 	// polls, and then moves the tags of both.
-	refused := new(causes.RefusedError)
-	if errors.As(err, &refused) && refused.Ref != ref {
+	if refused, ok := errors.AsType[*causes.RefusedError](err); ok && refused.Ref != ref {
 		return r.Env.Between(queue.BackoffMax/2, queue.BackoffMax)
 	}
 
-	// People wait for fresh pushes and for rollouts, so these get the short wait.
 	shortWait := queue.Delay(r.Env, failures, queue.FetchBackoffMax, 0 /* minDelay */)
-	record, _ := r.Desired.Record(ref)
-	since := record.GetPublishedAt()
-	if push := r.Refs.Unpublished(ref); push != nil {
-		since = push.GetSince()
-	}
-	if r.Env.Since(since.AsTime()) < recentRecordAge {
-		return shortWait
-	}
-	if desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting {
+	if r.isAwaitedByPeople(ref) {
 		return shortWait
 	}
 
@@ -80,20 +81,33 @@ func (r *Reconciler) refusalWait(key queue.Key, err error, failures int) time.Du
 	return max(shortWait, r.Env.Between(roundTime/2, roundTime+roundTime/2))
 }
 
+// isAwaitedByPeople reports whether a ref is a fresh push, or waits as a part of a rollout.
+func (r *Reconciler) isAwaitedByPeople(ref catalog.Ref) bool {
+	record, _ := r.Desired.Record(ref)
+	changedAt := record.GetPublishedAt()
+	if push := r.Refs.Unpublished(ref); push != nil {
+		changedAt = push.GetSince()
+	}
+	if r.Env.Since(changedAt.AsTime()) < recentRecordAge {
+		return true
+	}
+	// HoldsContent is true if the record has content that arrives ahead of its tag, as in a rollout.
+	return desired.HoldsContent(record) && r.Refs.Pending(ref).GetState() == refs.Waiting
+}
+
 // reportRefusedPull does the work of Reporter.Failed for a pull that a rule of the registry refuses. It adds
-// an event only when the cause changes, not at each attempt. Two kinds of refusals are not counted as
-// failures:
-//
-//   - A push to headquarters waits for its scan or its signature (isPush).
-//   - The tag has not been moved to the refused image yet, or a scan is running (RefusedError.Waits).
+// an event only when the cause changes, not at each attempt.
 func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
-	// A refused delivery has a RefusedError. Without one, refused keeps its zero value.
-	refused := new(causes.RefusedError)
-	isPush := !errors.As(failure.Err, &refused) && r.Config.Headquarters()
+	// Only a refused delivery has a RefusedError. Two kinds of refusals are not counted as failures.
+	refused, isDelivery := errors.AsType[*causes.RefusedError](failure.Err)
+	// A push to headquarters waits for its scan or its signature.
+	isPush := !isDelivery && r.Config.Headquarters()
+	// A delivery has not moved the tag to the refused image yet, or a scan is running.
+	isWaitingDelivery := isDelivery && refused.Waits
 
 	isNewCause := r.Refs.NextWork(ref).GetTrouble().GetSummary() != failure.Cause.GetSummary()
 	if isNewCause && ref.Tag != "" {
-		if isPush || refused.Waits {
+		if isPush || isWaitingDelivery {
 			r.Events.Normal("PullRefused", ref.String(), failure.Cause.GetSummary())
 		} else {
 			r.Counts.Failed(failure.Cause.GetCause())
@@ -104,6 +118,6 @@ func (r *Reporter) reportRefusedPull(ref catalog.Ref, failure refs.Failure) {
 	if isPush {
 		r.Refs.Fail(ref, failure)
 	} else {
-		r.Refs.Refuse(ref, failure, refused.Waits)
+		r.Refs.Refuse(ref, failure, isWaitingDelivery)
 	}
 }

@@ -35,7 +35,7 @@ const (
 //
 // The key is tried again when the event Result.Wait happens, or after the time Result.After at the latest. The
 // empty result means that the key is done. Failed makes the queue count the attempt, so that the next wait is
-// longer.
+// longer. Reopens is when a link or a registry that takes no work is expected to be usable again.
 func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	// ErrShadow means that the repository has returned to the shadow mode during the attempt. The Follower then queues
 	// its refs again.
@@ -86,15 +86,17 @@ func (r *Reconciler) concludeFailure(key queue.Key, err error, failures int) que
 	if concernsWholeRegistry && r.priority(key) < transferv1.Priority_PRIORITY_ROLLOUT {
 		result.After += r.Env.Between(registryTimeout/2, registryTimeout)
 	}
+
+	// Tags are put oldest first. While failure.For has an event of the whole registry, newer tags wait for this
+	// ref. That ends if the ref is rate limited too often. In the queue, the key still waits for queue.Registry.
 	if errors.Is(err, registry.ErrTooMany) && failure.Attempts > maxRateLimitedAttempts {
-		// Newer tags, which are put after older ones, no longer wait for this ref. In the queue, the key still
-		// waits for queue.Registry.
 		failure.For = queue.Recovery
 	}
 
 	// ErrChanged means that something has changed during the attempt. That is normal, and is reported only if it
 	// persists.
-	if !errors.Is(err, causes.ErrChanged) || failure.Attempts >= ChangedFailureThreshold {
+	isHarmless := errors.Is(err, causes.ErrChanged) && failure.Attempts < ChangedFailureThreshold
+	if !isHarmless {
 		r.Failed(key, failure, pause)
 	}
 	return result
@@ -124,8 +126,7 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 		return queue.Space, upTo(queue.BackoffMax)
 	case errors.Is(err, registry.ErrTooMany):
 		return queue.Registry, upTo(cmp.Or(retryAfter, registryPollInterval))
-	case errors.Is(err, registry.ErrReadOnly), errors.Is(err, registry.ErrUnavailable) && r.Checks.State().Err != nil:
-		// The registry accepts no work at all: it is read-only, or the Monitor has confirmed an outage.
+	case r.acceptsNoWork(err):
 		return queue.Registry, upTo(registryPollInterval)
 	case retryAfter > 0:
 		// The registry has asked for a wait, so no event may end it early.
@@ -133,5 +134,15 @@ func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Even
 	case errors.As(err, new(*registry.Error)):
 		return queue.Recovery, upTo(queue.BackoffMax)
 	}
+	// The error is not from this site's registry, as when a fetch from another site has failed.
 	return queue.Recovery, upTo(queue.FetchBackoffMax)
+}
+
+// acceptsNoWork reports whether an error shows that the registry accepts no work at all: it is read-only, or the
+// Monitor has confirmed an outage.
+func (r *Reconciler) acceptsNoWork(err error) bool {
+	if errors.Is(err, registry.ErrReadOnly) {
+		return true
+	}
+	return errors.Is(err, registry.ErrUnavailable) && r.Checks.State().Err != nil
 }

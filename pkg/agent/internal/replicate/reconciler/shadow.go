@@ -16,6 +16,9 @@ import (
 
 // In shadow mode, something else fills the registry, such as Harbor's replication. The agent changes nothing there, and
 // only compares and reports.
+//
+// In refFacts, wanted is the record as it applies to this group, or nil. observed is the digest that the registry
+// serves, or empty if the tag is missing.
 
 // reportInShadow reports what the agent would do with a tag if its repository were not in shadow mode.
 func (r *Reconciler) reportInShadow(ctx context.Context, facts *refFacts, decision reconcile.Decision) error {
@@ -74,7 +77,8 @@ func (r *Reconciler) leaveEqualInShadow(ctx context.Context, facts *refFacts) er
 		r.Refs.MarkServed(facts.wanted)
 	}
 
-	// Headquarters publishes new referrers, such as signatures, also in shadow mode.
+	// Headquarters publishes new referrers, such as signatures, also in shadow mode. It does not look for them if
+	// only a sweep has queued the ref.
 	servesImage := matchesRecord && facts.observed != ""
 	if r.Config.Headquarters() && !facts.Swept && servesImage {
 		if changed, _, err := r.Publisher.PublishReferrers(ctx, facts.ref, facts.wanted); changed || err != nil {

@@ -16,6 +16,7 @@ import (
 // registry lists for its tag, or empty if the tag is missing. If the result is true, the sweep need not queue
 // the ref, which saves a request to the registry.
 func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
+	// A missing tag is left to a worker. So is a tag that is back although the catalog lists it as deleted here.
 	if served == "" || r.Desired.StaysDeleted(ref) {
 		return false, nil
 	}
@@ -32,6 +33,11 @@ func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
 	}
 
 	r.gather(facts, served)
+	return r.needsNoAction(facts)
+}
+
+// needsNoAction reports whether the decision for the facts of a ref leaves nothing to do for a worker.
+func (r *Reconciler) needsNoAction(facts *refFacts) (bool, error) {
 	decision := reconcile.Decide(facts.Facts)
 	// Only with the next step Act, or Watch in shadow mode, is decision.Action final. Any other step needs a
 	// worker. So does a tag whose state is in doubt because the registry was wiped or restored.
@@ -40,9 +46,10 @@ func (r *Reconciler) IsUpToDate(ref catalog.Ref, served string) (bool, error) {
 		return false, nil
 	}
 
-	// For a tag that does not belong to the catalog, a worker would only index the content.
+	// For a tag that does not belong to the catalog, a worker would only index the content, unless it must store
+	// the tag as one from before the agent.
 	if decision.Action == reconcile.Foreign && facts.wanted == nil && !r.isUnrecordedOld(facts) {
-		return r.Content.IsIndexed(ref.Repository, served)
+		return r.Content.IsIndexed(facts.ref.Repository, facts.observed)
 	}
 
 	// In shadow mode, nothing is stored for a tag that matches its record, so adopting it is no work.
@@ -63,13 +70,16 @@ func (r *Reconciler) HasOpenWork(ref catalog.Ref) bool {
 		return true
 	}
 
-	if isAnnounced || r.Refs.RepairNumber(ref) > 0 {
+	hasOpenRepair := r.Refs.RepairNumber(ref) > 0
+	if isAnnounced || hasOpenRepair {
 		return true
 	}
-	// In shadow mode, no content is delivered ahead of a tag.
+	// HasAhead is false while content that must arrive ahead of the tag, such as a staged image, is missing. In
+	// shadow mode, no such content is delivered.
 	if !r.Desired.Shadows(ref.Repository) && !r.Refs.HasAhead(record) {
 		return true
 	}
+	// A listed deletion must still be published or withdrawn, unless the tag is meant to stay deleted here.
 	return r.Desired.Catalog().Deletion(ref, r.Config.Site) != nil && !r.Desired.StaysDeleted(ref)
 }
 
@@ -85,6 +95,7 @@ func (r *Reconciler) NoteMissing(ref catalog.Ref) {
 
 	r.gather(facts, missing)
 	decision := reconcile.Decide(facts.Facts)
+	// For a sweep, a delivery is decided with the step Requeue, which leaves it to a regular worker.
 	if decision.Next == reconcile.Requeue && decision.Action == reconcile.Deliver {
 		r.Refs.WantAgain(ref, facts.wanted.GetRevision())
 	}

@@ -65,6 +65,7 @@ func (r *Reconciler) queueReplaced(arrived catalog.Ref) error {
 		return nil
 	}
 
+	// After an error, the tags that were read are still queued.
 	served, err := r.servedRecords(snap, arrived.Repository)
 	for _, s := range served {
 		if r.mayTrim(snap, s.record) {
@@ -111,6 +112,7 @@ func (r *Reconciler) trim(ctx context.Context, facts *refFacts) error {
 		return err
 	}
 
+	// SignsUnderway is true for the signature of an image that is being delivered.
 	if isNeededSignature || isNewerThanBackup || r.Deliverer.SignsUnderway(facts.ref) {
 		r.Queue.Later(facts.key, trimRetryInterval)
 		return nil
@@ -141,12 +143,16 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 	}
 	for _, s := range served {
 		otherRef := catalog.RefOf(s.record)
-		if otherRef == ref || s.image != image || catalog.ShownBy(s.record, r.Config.Group) == image {
+		isOtherTagOfImage := otherRef != ref && s.image == image
+		if !isOtherTagOfImage {
+			continue
+		}
+		if matchesRecord := catalog.ShownBy(s.record, r.Config.Group) == image; matchesRecord {
 			continue
 		}
 
-		// The other tag has the image, but its record names a different one. Find out whether the tag is newer
-		// than that record.
+		// The other tag's record names a different image. The facts that a worker would gather for that tag show
+		// whether it is newer than the record.
 		facts, err := r.readLocalFacts(otherRef, queue.Swept)
 		if err != nil {
 			return false, err
@@ -163,7 +169,7 @@ func (r *Reconciler) isKeptAfterRestore(ref catalog.Ref, image string) (bool, er
 // runs in a cluster of the group, or has a tag that may not be trimmed yet.
 func (r *Reconciler) signsImageInUse(ref catalog.Ref) (bool, error) {
 	snap := r.Desired.Catalog()
-	signed := catalog.SignedDigest(ref.Tag)
+	signed := catalog.SignedDigest(ref.Tag) // empty unless the tag is a signature
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
 	}
@@ -173,6 +179,7 @@ func (r *Reconciler) signsImageInUse(ref catalog.Ref) (bool, error) {
 	}
 
 	served, err := r.servedRecords(snap, ref.Repository)
+	// The signed manifest may also be one platform of a tag's index.
 	keepsSignedImage := func(s servedRecord) bool {
 		return slices.Contains(r.Content.Manifests(s.image), signed) && !r.mayTrim(snap, s.record)
 	}

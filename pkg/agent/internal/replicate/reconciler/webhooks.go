@@ -99,34 +99,14 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 		return err
 	}
 
-	// checkedAt is built anew, which drops the deleted projects. Each project that is checked gets the time now,
-	// and loses it again below if its check fails.
-	checkedBefore := w.checkedAt
-	now := time.Now()
-	w.checkedAt = map[int64]time.Time{}
-	hook := harbor.Webhook{Name: harbor.WebhookName(w.Config.Site), Address: w.Config.Webhook.URL, Secret: w.Secret}
-
-	errs := make([]error, len(projects))
-	var g errgroup.Group
-	g.SetLimit(maxConcurrentProjects)
-	for i, project := range projects {
-		if at := checkedBefore[project.ID]; !recheckAll && now.Sub(at) < webhookCheckTTL {
-			w.checkedAt[project.ID] = at
-			continue
-		}
-		w.checkedAt[project.ID] = now
-		g.Go(func() error {
-			errs[i] = w.ensureWebhook(ctx, client, project, hook)
-			return nil
-		})
-	}
-	_ = g.Wait() // the errors are in errs
+	due := w.takeDue(projects, recheckAll)
+	errs := w.ensureWebhooks(ctx, client, due)
 
 	var failedProjects []string
 	var firstErr error
-	for i, project := range projects {
+	for i, project := range due {
 		if errs[i] != nil {
-			delete(w.checkedAt, project.ID)
+			delete(w.checkedAt, project.ID) // The next call checks it again.
 			failedProjects = append(failedProjects, project.Name)
 			firstErr = cmp.Or(firstErr, errs[i])
 		}
@@ -138,6 +118,41 @@ func (w *Webhooks) Ensure(ctx context.Context, recheckAll bool) error {
 		return context.Cause(ctx)
 	}
 	return fmt.Errorf("%s: %w", phrase.List(failedProjects, maxNamedProjects), firstErr)
+}
+
+// takeDue returns the projects that must be checked, and notes them as checked now. It forgets the projects that
+// no longer exist. The caller must hold w.mu.
+func (w *Webhooks) takeDue(projects []harbor.Project, recheckAll bool) (due []harbor.Project) {
+	now := time.Now()
+	checkedAt := map[int64]time.Time{}
+	for _, project := range projects {
+		at := w.checkedAt[project.ID]
+		if recheckAll || now.Sub(at) >= webhookCheckTTL {
+			due = append(due, project)
+			at = now
+		}
+		checkedAt[project.ID] = at
+	}
+	w.checkedAt = checkedAt
+	return due
+}
+
+// ensureWebhooks creates or corrects the webhooks of several projects concurrently. errs[i] is the result for
+// projects[i].
+func (w *Webhooks) ensureWebhooks(ctx context.Context, client *harbor.Client, projects []harbor.Project) (errs []error) {
+	hook := harbor.Webhook{Name: harbor.WebhookName(w.Config.Site), Address: w.Config.Webhook.URL, Secret: w.Secret}
+	errs = make([]error, len(projects))
+
+	var g errgroup.Group
+	g.SetLimit(maxConcurrentProjects)
+	for i, project := range projects {
+		g.Go(func() error {
+			errs[i] = w.ensureWebhook(ctx, client, project, hook)
+			return nil
+		})
+	}
+	_ = g.Wait() // the errors are in errs
+	return errs
 }
 
 // ensureWebhook creates or corrects the webhook of one project.

@@ -37,6 +37,7 @@ func (r *Reconciler) Work(ctx context.Context) {
 func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	record, _ := r.Desired.Catalog().Get(key.Ref())
 	freeze, _ := r.Desired.Frozen(record)
+	wasFrozen := freeze != nil
 
 	tagWait, err := r.handle(ctx, key)
 
@@ -57,10 +58,11 @@ func (r *Reconciler) attempt(ctx context.Context, key queue.Key) queue.Result {
 	if ctx.Err() != nil {
 		return queue.Result{}
 	}
-	if freeze != nil && err != nil {
+	if wasFrozen && err != nil {
 		// Also wake the ref when the freeze ends, because its tag may then need different work.
 		tagWait.Wait |= queue.Thaw
 	}
+	// With Or, the key is tried again as soon as either of the two waits ends.
 	return r.conclude(key, err).Or(tagWait)
 }
 
@@ -112,25 +114,36 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 		why = queue.Prompted
 	}
 
-	err = r.resumeOrReconcile(ctx, ref, why)
-	if refs.WaitsFor(err, refs.TagEvents) {
-		// err only signals that the tag must wait. Move it into tagWait, so that the other work continues.
-		tagWait = r.conclude(key, err)
-		err = nil
-	}
-
+	tagWait, tagErr := r.handleTag(ctx, key, why)
 	if r.Desired.Shadows(ref.Repository) {
+		return tagWait, tagErr // In shadow mode, nothing is delivered or repaired.
+	}
+	if err := r.fetchAhead(ctx, ref, why, tagErr); err != nil {
 		return tagWait, err
 	}
-	err = r.fetchAhead(ctx, ref, why, err)
-	// While the tag waits for older tags, its delivery has not ended, so the repair stays open.
-	if err != nil || !hasOpenRepair || tagWait.Wait == queue.OlderTags {
-		return tagWait, err
+	if hasOpenRepair {
+		return tagWait, r.completeRepair(ctx, ref, repairNumber, tagWait)
 	}
+	return tagWait, nil
+}
 
-	// Complete the open repair.
+// handleTag reconciles the tag of a ref. If the tag only has to wait, it returns that wait instead of an error.
+func (r *Reconciler) handleTag(ctx context.Context, key queue.Key, why queue.Cause) (tagWait queue.Result, _ error) {
+	err := r.resumeOrReconcile(ctx, key.Ref(), why)
+	if refs.WaitsFor(err, refs.TagEvents) {
+		return r.conclude(key, err), nil
+	}
+	return queue.Result{}, err
+}
+
+// completeRepair restores the holds of a ref, which protect its images from garbage collection, and closes the
+// repair with the given number. tagWait is what the ref's tag waits for.
+func (r *Reconciler) completeRepair(ctx context.Context, ref catalog.Ref, repairNumber uint64, tagWait queue.Result) error {
+	if tagWait.Wait == queue.OlderTags {
+		return nil // While the tag waits for older tags, its delivery has not ended, so the repair stays open.
+	}
 	if err := r.RepairHolds(ctx, ref); err != nil {
-		return tagWait, err
+		return err
 	}
 
 	// A deleted ref may still be reported as failed because of an earlier attempt. It is done now, unless its tag has to
@@ -139,14 +152,15 @@ func (r *Reconciler) handle(ctx context.Context, key queue.Key) (tagWait queue.R
 	if record, _ := r.Desired.Record(ref); catalog.Tombstone(record) && !tagStays {
 		r.Refs.Done(ref, record.GetRevision())
 	}
-	return tagWait, r.Refs.CloseRepair(ref, repairNumber)
+	return r.Refs.CloseRepair(ref, repairNumber)
 }
 
 // resumeOrReconcile reconciles the tag of a ref. If the ref has a paused delivery of an image that a newer
 // record has replaced meanwhile, it first completes that delivery.
 func (r *Reconciler) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why queue.Cause) (err error) {
 	if why == queue.Prompted {
-		// Forget the paused delivery afterwards, unless err pauses it again.
+		// Forget the paused delivery afterwards, unless err pauses it again. A sweep does not resume the
+		// delivery, so it must not forget it either.
 		defer func() { r.Refs.EndPause(ref, err) }()
 	}
 

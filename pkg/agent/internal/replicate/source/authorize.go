@@ -48,8 +48,10 @@ func AuthorizePeer(ctx context.Context, tls bool, group, site string) error {
 // sha256:1a2b of app/web:1 at revision 7.
 //
 // The caller's group must request the record's repository (see InScope), and all digests must be parts of the
-// target. To check the digests, Authorize needs the target's manifests. If this site lacks them, Authorize requests
-// them from other sites. For a caller from this site's own group, it does so only if mayAskOthers is set.
+// target.
+//
+// To check the digests, Authorize needs the target's manifests. If this site lacks them, Authorize requests them
+// from other sites. For a caller from this site's own group, it does so only if mayAskOthers is set.
 func (srv *Server) Authorize(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, mayAskOthers bool, digests ...string,
 ) error {
@@ -58,11 +60,13 @@ func (srv *Server) Authorize(
 	}
 
 	// The caller must belong to a group above this one, to this group, or to a group below it.
-	if strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/") {
+	isAbove := strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/")
+	sameGroup := caller.GetGroup() == srv.Config.Group
+	isBelow := strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/")
+	if isAbove {
 		return srv.authorizeAbove(ctx, purpose, digests...)
 	}
-	sameGroup := caller.GetGroup() == srv.Config.Group
-	if !sameGroup && !strings.HasPrefix(caller.GetGroup(), srv.Config.Group+"/") {
+	if !sameGroup && !isBelow {
 		return fmt.Errorf("%w: group %q is not below %q", transfer.ErrDenied, caller.GetGroup(), srv.Config.Group)
 	}
 
@@ -76,8 +80,8 @@ func (srv *Server) Authorize(
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, caller.GetGroup())
 	}
 
-	var findElsewhere findManifest
-	if mayAskOthers || !sameGroup {
+	var findElsewhere findManifest // While it is nil, only this site's own manifests are used.
+	if mayAskOthers || isBelow {
 		findElsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
 			return srv.manifestForCaller(ctx, caller, purpose, digest)
 		}

@@ -66,7 +66,8 @@ func (n *Neighbors) FindBelow(ctx context.Context, req transfer.Request) ([]tran
 			break
 		}
 		group.Go(func() error {
-			if len(n.withWholeBlob(ctx, req, []transfer.Source{child})) == 0 {
+			hasBlob := len(n.withWholeBlob(ctx, req, []transfer.Source{child})) > 0
+			if !hasBlob {
 				return nil
 			}
 
@@ -111,8 +112,10 @@ func (n *Neighbors) checkOrigin(ref catalog.Ref) error {
 }
 
 // FindNearby serves a caller from a group above. It finds a site in this group, or below it, that has the complete
-// blob. It returns a client for that site, and the purpose to send to the site. A purpose names the record and the
-// image for which the blob is requested. FindNearby implements transfer.ServerConfig.Near.
+// blob, and returns a client for that site. It implements transfer.ServerConfig.Near.
+//
+// purpose names the record and the image for which the blob is requested. FindNearby also returns the purpose to
+// send to the site that it has found.
 func (n *Neighbors) FindNearby(
 	ctx context.Context, purpose *transferv1.Purpose, digest string,
 ) (transferv1.TransferServiceClient, *transferv1.Purpose, error) {
@@ -120,7 +123,7 @@ func (n *Neighbors) FindNearby(
 	req := requestOf(purpose, digest)
 	sources := n.withWholeBlob(ctx, req, n.otherMembers())
 	if len(sources) == 0 {
-		sources, _ = n.FindBelow(ctx, req)
+		sources, _ = n.FindBelow(ctx, req) // An error comes without sources, and so ends as "not found".
 	}
 
 	for _, s := range sources {

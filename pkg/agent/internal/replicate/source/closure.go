@@ -15,6 +15,9 @@ import (
 // Closure is the set of all digests that belong to a target (an image or a referrer), including the digest of
 // the target itself. The value is true for manifests and false for blobs. The set includes foreign layers, and
 // also the SHA-512 digests by which referrers may name the manifests.
+//
+// It is a compact form of registry.Closure, which is the result of a survey (a walk through the manifests of a
+// target), and has the descriptors with their sizes.
 type Closure map[string]bool
 
 func (c Closure) has(digest string) bool {
@@ -74,16 +77,29 @@ func (l *Local) closureFor(
 		return set, nil
 	}
 
-	var sha512Names []string // the SHA-512 names of the manifests
-	getAndName := func(ctx context.Context, digest string) (registry.Manifest, error) {
+	set, err := readClosureSet(ctx, platforms, target, get)
+	if err != nil {
+		return nil, err
+	}
+	l.Closures.Put(key, set)
+	return set, nil
+}
+
+// readClosureSet reads the manifests of a target with get, and returns its closure for the given platforms.
+func readClosureSet(
+	ctx context.Context, platforms registry.PlatformSelector, target *catalogv1.Descriptor, get registry.GetFunc,
+) (Closure, error) {
+	// The SHA-512 digests are computed from each manifest as the survey reads it.
+	var sha512Digests []string
+	getAndHash := func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := get(ctx, digest)
 		if err == nil {
-			long, half := digests.SHA512Names(m.Content)
-			sha512Names = append(sha512Names, long, half)
+			whole, shortened := digests.SHA512Names(m.Content)
+			sha512Digests = append(sha512Digests, whole, shortened)
 		}
 		return m, err
 	}
-	survey, err := platforms.Survey(ctx, getAndName, target)
+	survey, err := platforms.Survey(ctx, getAndHash, target)
 	if err != nil {
 		return nil, err
 	}
@@ -96,11 +112,9 @@ func (l *Local) closureFor(
 	for _, m := range survey.Manifests {
 		set[m.Digest] = asManifest
 	}
-	for _, name := range sha512Names {
-		set[name] = asManifest
+	for _, digest := range sha512Digests {
+		set[digest] = asManifest
 	}
-
-	l.Closures.Put(key, set)
 	return set, nil
 }
 

@@ -30,64 +30,87 @@ func (x *Sites) FindForeign(ctx context.Context, purpose *transferv1.Purpose, di
 	ctx, cancel := context.WithTimeout(ctx, foreignTimeout)
 	defer cancel()
 
-	isHeadquarters := x.Config.Headquarters()
-	// askErr is returned at the end, unless an answer settles the question. At headquarters it is no error
-	// that there is no other member to ask.
-	sources, askErr := x.Sources(ctx, requestOf(purpose, digest))
-	if isHeadquarters && errors.Is(askErr, causes.ErrNoMember) {
-		askErr = nil
+	sources, err := x.Sources(ctx, requestOf(purpose, digest))
+	search := &foreignSearch{sites: x, purpose: purpose, digest: digest, isCertain: x.Local.HasWholeImage(purpose)}
+	// At headquarters it is no error that there is no other member to ask.
+	if !x.Config.Headquarters() || !errors.Is(err, causes.ErrNoMember) {
+		search.lastErr = err
 	}
 
-	// isCertain means that the layer can't be had, even if some sources do not answer. That is the case if a
-	// site has the whole image without the layer.
-	isCertain := x.Local.HasWholeImage(purpose)
-	var olderErr *transfer.OlderVersionError
-	for _, source := range sources {
-		has, isSourceCertain, err := x.askForeign(ctx, source, purpose, digest)
-		switch {
-		case has:
-			return true, nil
-		case errors.As(err, &olderErr):
-			// errors.As has stored the error, which is returned below.
-		case err != nil:
-			askErr = err
-		case !isSourceCertain && source.ReadThrough && !isHeadquarters:
-			// A source with ReadThrough asks its own sources for what it lacks, but this one has no final
-			// answer yet.
-			askErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, source.Site, digest)
-		}
-		isCertain = isCertain || isSourceCertain
-
-		// A source with ReadThrough has asked its own sources, too. If it is certain, no further source is needed.
-		if isSourceCertain && source.ReadThrough {
-			break
-		}
-	}
-
-	// New images come to headquarters first, so ask the sites below only for a layer that this group may have lost.
-	// Their errors are ignored, so a child that does not answer does not delay the delivery.
-	isRepair := x.Refs.RepairNumber(refOf(purpose)) > 0
-	mayBeLostAtHeadquarters := isHeadquarters && !isCertain
-	if isRepair || mayBeLostAtHeadquarters {
-		for _, source := range x.ChildrenWith(purpose.GetRepository()) {
-			has, isSourceCertain, _ := x.askForeign(ctx, source, purpose, digest)
-			if has {
-				return true, nil
-			}
-			isCertain = isCertain || isSourceCertain
-			if isCertain && !isRepair {
-				break
-			}
-		}
+	if search.askSources(ctx, sources) || search.askChildren(ctx) {
+		return true, nil
 	}
 
 	switch {
-	case olderErr != nil:
-		return false, olderErr
-	case isCertain:
+	case search.olderErr != nil:
+		return false, search.olderErr
+	case search.isCertain:
 		return false, nil
 	}
-	return false, askErr
+	return false, search.lastErr
+}
+
+// foreignSearch is the state of one call of FindForeign.
+type foreignSearch struct {
+	sites   *Sites
+	purpose *transferv1.Purpose
+	digest  string
+
+	// isCertain means that a site has confirmed that the layer can't be had, as it does if it has the whole image
+	// without the layer. Sources that do not answer no longer matter then.
+	isCertain bool
+	// olderErr names a source whose version does not support foreign layers.
+	olderErr *transfer.OlderVersionError
+	// lastErr is the last other reason for which a source has given no final answer.
+	lastErr error
+}
+
+// askSources asks the sources in turn, and reports whether one of them has the layer. A source with ReadThrough
+// asks its own sources for what it lacks.
+func (s *foreignSearch) askSources(ctx context.Context, sources []transfer.Source) (found bool) {
+	for _, source := range sources {
+		has, isFinal, err := s.sites.askForeign(ctx, source, s.purpose, s.digest)
+		olderErr, isOlder := errors.AsType[*transfer.OlderVersionError](err)
+		switch {
+		case has:
+			return true
+		case isOlder:
+			s.olderErr = olderErr
+		case err != nil:
+			s.lastErr = err
+		case isFinal:
+			s.isCertain = true
+			if source.ReadThrough {
+				return false // It has asked its own sources, too, so no further source is needed.
+			}
+		case source.ReadThrough && !s.sites.Config.Headquarters():
+			s.lastErr = fmt.Errorf("%w: %s can't tell yet whether %s is available", transfer.ErrUnavailable, source.Site, s.digest)
+		}
+	}
+	return false
+}
+
+// askChildren asks the groups below in turn, and reports whether one of them has the layer. New images come to
+// headquarters first, so it asks only for a layer that this group may have lost.
+func (s *foreignSearch) askChildren(ctx context.Context) (found bool) {
+	isRepair := s.sites.Refs.RepairNumber(refOf(s.purpose)) > 0
+	mayBeLostAtHeadquarters := s.sites.Config.Headquarters() && !s.isCertain
+	if !isRepair && !mayBeLostAtHeadquarters {
+		return false
+	}
+
+	for _, child := range s.sites.ChildrenWith(s.purpose.GetRepository()) {
+		// The error is ignored, so that a child that does not answer does not delay the delivery.
+		has, isFinal, _ := s.sites.askForeign(ctx, child, s.purpose, s.digest)
+		if has {
+			return true
+		}
+		s.isCertain = s.isCertain || isFinal
+		if s.isCertain && !isRepair { // A repair asks all children.
+			break
+		}
+	}
+	return false
 }
 
 // askForeign asks one source whether it has a foreign layer. If it does not, certain means that its answer is
