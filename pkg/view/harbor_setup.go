@@ -9,6 +9,15 @@ import (
 // changeUnchanged is the value of a Change field if the object was already correct.
 const changeUnchanged = "unchanged"
 
+// changeText returns the words for the value of a Change field. In a dry run, "created" becomes "would be
+// created".
+func changeText(change string, dryRun bool) string {
+	if dryRun && change != changeUnchanged {
+		return "would be " + change
+	}
+	return change
+}
+
 // HarborSetup is the document of `harbor setup`, which creates the agent's robot account and webhooks in a
 // Harbor. In this document and its parts, each field whose name ends in Change is "unchanged", "created",
 // "updated" or "removed".
@@ -70,9 +79,9 @@ type HarborPullAccount struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// text describes the robot in one line. changeText returns the words for a change, such as "would be created".
-func (a HarborPullAccount) text(changeText func(string) string) string {
-	text := "Pull account " + a.Name + ": " + changeText(a.Change)
+// text describes the robot in one line.
+func (a HarborPullAccount) text(dryRun bool) string {
+	text := "Pull account " + a.Name + ": " + changeText(a.Change, dryRun)
 	if a.Reason != "" {
 		text += " (" + a.Reason + ")"
 	}
@@ -110,34 +119,18 @@ type HarborProject struct {
 
 // Text describes what was done, what each right is for, and what the configuration still needs.
 func (d HarborSetup) Text(style Style) string {
-	// changeText turns "created" into "would be created" in a dry run.
-	changeText := func(change string) string {
-		if d.DryRun && change != changeUnchanged {
-			return "would be " + change
-		}
-		return change
-	}
 	if d.Deleted {
-		return d.deletedText(changeText)
+		return d.deletedText()
 	}
 
-	var rows [][]cell
-	for _, r := range d.Account.Rights {
-		if r.Change == "created" {
-			r.Change = "added"
-		}
-		rows = append(rows, []cell{plain(r.Right), plain(changeText(r.Change)), plain(r.For)})
-	}
-
-	text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\n\n", d.Account.Name, changeText(d.Account.Change),
-		d.Account.PasswordFile, changeText(d.Account.PasswordChange))
-	text += table(style, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"
+	text := d.accountText(style)
 	if w := d.Webhook; w != nil {
-		text += fmt.Sprintf("Webhook %s, with the secret in %s: %s.\n", w.URL, w.SecretFile, changeText(w.SecretChange))
-		text += w.projectsText(changeText)
+		text += fmt.Sprintf("Webhook %s, with the secret in %s: %s.\n", w.URL, w.SecretFile,
+			changeText(w.SecretChange, d.DryRun))
+		text += w.projectsText(d.DryRun)
 	}
 	for _, a := range d.PullAccounts {
-		text += a.text(changeText)
+		text += a.text(d.DryRun)
 	}
 	for _, note := range d.Notes {
 		text += note + "\n"
@@ -146,9 +139,30 @@ func (d HarborSetup) Text(style Style) string {
 	if d.Settings == "" {
 		return text + d.Config + " needs no change.\n"
 	}
-	text = strings.TrimRight(text, "\n") + "\n\n"
+	return strings.TrimRight(text, "\n") + "\n\n" + d.configText()
+}
+
+// accountText describes the agent's robot account, with a table of its rights.
+func (d HarborSetup) accountText(style Style) string {
+	var rows [][]cell
+	for _, r := range d.Account.Rights {
+		change := r.Change
+		if change == "created" {
+			change = "added"
+		}
+		rows = append(rows, []cell{plain(r.Right), plain(changeText(change, d.DryRun)), plain(r.For)})
+	}
+
+	text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\n\n",
+		d.Account.Name, changeText(d.Account.Change, d.DryRun),
+		d.Account.PasswordFile, changeText(d.Account.PasswordChange, d.DryRun))
+	return text + table(style, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"
+}
+
+// configText shows the lines that the agent's configuration needs, and tells the user what is left to do.
+func (d HarborSetup) configText() string {
 	if d.ConfigMissing {
-		return text + d.Config +
+		return d.Config +
 			" does not exist here. Set this in the configuration of the agent, with the paths that the files have there:\n\n" +
 			d.Settings + "\nIn Kubernetes, create a secret with " + d.secretKeysText() +
 			", and name it in registry.secret of the Helm chart.\n"
@@ -158,7 +172,7 @@ func (d HarborSetup) Text(style Style) string {
 	if d.Written {
 		head = "This was set in "
 	}
-	text += head + d.Config + ":\n\n" + d.Settings
+	text := head + d.Config + ":\n\n" + d.Settings
 	if len(d.Removed) > 0 {
 		text += "\nRemoved, since it is for the agent's own registry: " + strings.Join(d.Removed, ", ") + "\n"
 	}
@@ -170,12 +184,13 @@ func (d HarborSetup) Text(style Style) string {
 }
 
 // deletedText is Text for a run that removed the account and the webhooks. d.Webhook must not be nil.
-func (d HarborSetup) deletedText(changeText func(string) string) string {
-	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, changeText(d.Account.Change))
+func (d HarborSetup) deletedText() string {
+	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, changeText(d.Account.Change, d.DryRun))
 	if d.Account.PasswordFile != "" {
-		text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile, changeText(d.Account.PasswordChange))
+		text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile,
+			changeText(d.Account.PasswordChange, d.DryRun))
 	}
-	text += "Webhook:\n" + d.Webhook.projectsText(changeText)
+	text += "Webhook:\n" + d.Webhook.projectsText(d.DryRun)
 
 	if d.Account.Note != "" {
 		text += d.Account.Note + "\n"
@@ -190,7 +205,7 @@ func (d HarborSetup) deletedText(changeText func(string) string) string {
 func (d HarborSetup) Summary() string {
 	text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, d.Account.Change)
 	if w := d.Webhook; w != nil {
-		text += "Webhook " + w.URL + ":\n" + w.projectsText(func(change string) string { return change })
+		text += "Webhook " + w.URL + ":\n" + w.projectsText(false /* dryRun */)
 	}
 	for _, note := range d.Notes {
 		text += note + "\n"
@@ -220,8 +235,8 @@ func (d HarborSetup) secretKeysText() string {
 }
 
 // projectsText returns one line for each kind of change, with the projects whose webhook changed in that way.
-// Unchanged projects are only counted. changeText returns the words for a change.
-func (w *HarborWebhook) projectsText(changeText func(string) string) (text string) {
+// Unchanged projects are only counted.
+func (w *HarborWebhook) projectsText(dryRun bool) (text string) {
 	projectsByChange := map[string][]string{}
 	for _, p := range w.Projects {
 		change := p.Change
@@ -236,7 +251,7 @@ func (w *HarborWebhook) projectsText(changeText func(string) string) (text strin
 	}
 	for _, change := range []string{"created", "updated", "removed", "failed"} {
 		if names := projectsByChange[change]; len(names) > 0 {
-			text += "  " + changeText(change) + " in " + strings.Join(names, ", ") + "\n"
+			text += "  " + changeText(change, dryRun) + " in " + strings.Join(names, ", ") + "\n"
 		}
 	}
 	return text

@@ -132,12 +132,7 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	for _, stored := range resp.GetEpisodes() {
 		episode := episodeOf(stored, resp)
 		key := episodeKey{number: stored.GetNumber(), problem: stored.GetProblem()}
-
-		// Each occurrence has a start and an end, unless it is the last one and still lasts.
-		currentCount := 2 * episode.Count
-		if episode.End == nil {
-			currentCount--
-		}
+		currentCount := episode.countTransitions()
 		transitions[key] = currentCount
 
 		previousCount := c.transitions[key]
@@ -154,23 +149,38 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	c.transitions = transitions
 
 	for _, episodes := range startedByProblem {
-		if len(episodes) > maxSeparateEpisodes {
-			episodes = []Episode{joinEpisodes(episodes)}
-		}
-		for _, e := range episodes {
-			out = append(out, e.startEvent(resp.GetSite()))
-			// With several occurrences, the text of the start event includes the end, so there is no end
-			// event.
-			if e.End != nil && e.Count == 1 {
-				out = append(out, e.endEvent(resp.GetSite()))
-			}
-		}
+		out = append(out, eventsOfStarted(episodes, resp.GetSite())...)
 	}
 
 	slices.SortStableFunc(out, func(a, b Event) int {
 		return cmp.Or(a.Time.Compare(*b.Time), strings.Compare(a.Problem.ID, b.Problem.ID))
 	})
 	return out
+}
+
+// countTransitions returns how often the problem has started or ended in the episode. Each occurrence has a
+// start and an end, unless it is the last one and still lasts.
+func (e Episode) countTransitions() uint32 {
+	if e.End == nil {
+		return 2*e.Count - 1
+	}
+	return 2 * e.Count
+}
+
+// eventsOfStarted returns the events for the episodes of one problem that have a new start. reporter is the site
+// whose agent sent the history.
+func eventsOfStarted(episodes []Episode, reporter string) (events []Event) {
+	if len(episodes) > maxSeparateEpisodes {
+		episodes = []Episode{joinEpisodes(episodes)}
+	}
+	for _, e := range episodes {
+		events = append(events, e.startEvent(reporter))
+		// With several occurrences, the text of the start event includes the end, so there is no end event.
+		if e.End != nil && e.Count == 1 {
+			events = append(events, e.endEvent(reporter))
+		}
+	}
+	return events
 }
 
 // joinEpisodes combines episodes of one problem into a single episode. There must be at least one, and they
@@ -237,8 +247,8 @@ func (e Episode) matchesEvent(ev Event) bool {
 
 	startReason, endReason := e.eventReasons()
 	sameReason := ev.Reason == startReason || ev.Reason == endReason
-	afterStart := e.Start.Sub(*ev.Time) < maxEventSkew
-	beforeEnd := e.End == nil || ev.Time.Sub(*e.End) < maxEventSkew
+	afterStart := ev.Time.After(e.Start.Add(-maxEventSkew))
+	beforeEnd := e.End == nil || ev.Time.Before(e.End.Add(maxEventSkew))
 	return sameReason && afterStart && beforeEnd
 }
 

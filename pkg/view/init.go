@@ -55,14 +55,7 @@ type FirstSite struct {
 // Text describes what was created, and lists the next steps.
 func (d FirstSite) Text(Style) string {
 	if d.Existed {
-		text := "Site " + d.Site + " of " + d.Group + " exists already. "
-		if d.Harbor != nil {
-			return d.Harbor.Summary() + text + "It now has its account at Harbor.\n"
-		}
-		if d.Changed {
-			return text + "Its service fanoutd was started.\n"
-		}
-		return text + "Nothing was changed.\n"
+		return d.existedText()
 	}
 
 	var out strings.Builder
@@ -77,38 +70,65 @@ func (d FirstSite) Text(Style) string {
 	if d.Clients != "" {
 		out.WriteString("Registry: " + d.Clients + "\n\n")
 	}
-	if d.PasswordFile != "" {
-		caFile := phrase.ShellQuote(filepath.Join(filepath.Dir(d.Config), "ca.crt"))
-		dockerCAFile := phrase.ShellQuote("/etc/docker/certs.d/" + d.Registry + "/ca.crt")
-		out.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
-			caFile + " " + dockerCAFile +
-			"\n  docker login " + phrase.ShellQuote(d.Registry) + " -u " + d.User +
-			" --password-stdin < " + phrase.ShellQuote(d.PasswordFile) + "\n\n")
+	if d.needsLogin() {
+		d.writeLogin(&out)
 	}
 	if d.Registry != "" && d.Image != "" {
 		d.writePushExample(&out)
 	}
+	d.writeJoinCommand(&out)
+	if d.Shadow {
+		d.writeShadowCommand(&out)
+	}
+	return out.String()
+}
 
+// existedText is Text for a site that existed before the command ran.
+func (d FirstSite) existedText() string {
+	text := "Site " + d.Site + " of " + d.Group + " exists already. "
+	if d.Harbor != nil {
+		return d.Harbor.Summary() + text + "It now has its account at Harbor.\n"
+	}
+	if d.Changed {
+		return text + "Its service fanoutd was started.\n"
+	}
+	return text + "Nothing was changed.\n"
+}
+
+// needsLogin reports whether the command has created a password, which a push to the registry needs.
+func (d FirstSite) needsLogin() bool { return d.PasswordFile != "" }
+
+// writeLogin writes the commands with which the user trusts the registry's certificate and logs in.
+func (d FirstSite) writeLogin(out *strings.Builder) {
+	caFile := phrase.ShellQuote(filepath.Join(filepath.Dir(d.Config), "ca.crt"))
+	dockerCAFile := phrase.ShellQuote("/etc/docker/certs.d/" + d.Registry + "/ca.crt")
+	out.WriteString("A push needs a login. Let Docker or Podman trust the registry, and log in:\n\n  install -D -m 644 " +
+		caFile + " " + dockerCAFile +
+		"\n  docker login " + phrase.ShellQuote(d.Registry) + " -u " + d.User +
+		" --password-stdin < " + phrase.ShellQuote(d.PasswordFile) + "\n\n")
+}
+
+// writeJoinCommand writes the command that lets another site join, with flags for a registry like this site's.
+func (d FirstSite) writeJoinCommand(out *strings.Builder) {
 	out.WriteString("Let other sites join. This prints the command for the next machine:\n\n" +
 		"  fanoutctl token create --group " + d.Group + "/NAME --site SITE")
-	if d.PasswordFile != "" {
+	if d.needsLogin() {
 		out.WriteString(" --registry-host HOST")
 	}
 	out.WriteString("\n")
 	if d.RegistryType == "harbor" {
 		out.WriteString("\nFor a site with a Harbor, add to that command: --registry URL --harbor-setup\n")
 	}
+}
 
-	if d.Shadow {
-		url := "URL"
-		if d.RegistryType == "harbor" {
-			url = phrase.ShellQuote(d.Registry)
-		}
-		out.WriteString("\nThe site is in shadow mode, and changes no registry. When the other sites have joined, compare fanout with Harbor's\n" +
-			"replication:\n\n  fanoutctl shadow report --url " + url + "\n")
+// writeShadowCommand writes the command that compares fanout with Harbor's replication.
+func (d FirstSite) writeShadowCommand(out *strings.Builder) {
+	url := "URL"
+	if d.RegistryType == "harbor" {
+		url = phrase.ShellQuote(d.Registry)
 	}
-
-	return out.String()
+	out.WriteString("\nThe site is in shadow mode, and changes no registry. When the other sites have joined, compare fanout with Harbor's\n" +
+		"replication:\n\n  fanoutctl shadow report --url " + url + "\n")
 }
 
 // writePushExample writes the commands with which the user pushes and publishes a first image.

@@ -191,45 +191,51 @@ func linkBudgetOf(x *adminv1.LinkBudget) *linkBudget {
 // Text returns a table with a row for each link. A link that has the samples of its last day is described in
 // detail instead.
 func (d Links) Text(style Style) string {
-	var parts, notes []string
+	var sections []string
 	var rows [][]cell
+	var notes string
 	for _, l := range d.Links {
 		if len(l.Day) > 0 {
-			parts = append(parts, l.detailsText(style, d.AsOf))
+			sections = append(sections, l.detailsText(style, d.AsOf))
 			continue
 		}
+		// The entry of headquarters has no parent, and so no link of its own.
 		if l.Parent != "" {
 			rows = append(rows, l.row(d.AsOf))
 		}
 		if b := l.Children; b != nil {
-			notes = append(notes, fmt.Sprintf("All children of %s together: %s\n", Clean(l.Group), b.text(d.AsOf)))
+			notes += fmt.Sprintf("All children of %s together: %s\n", Clean(l.Group), b.text(d.AsOf))
 		}
 	}
+	notes += d.absentText(style)
 
 	if len(rows) > 0 {
-		head, rows, _ := withoutEmptyColumns([]string{
+		head := []string{
 			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "LAST MONTH", "SAVED TODAY/MONTH", "NOTE",
-		}, rows)
-		parts = append(parts, table(style, head, rows))
+		}
+		head, rows, _ = withoutEmptyColumns(head, rows)
+		sections = append(sections, table(style, head, rows))
 	}
+	if len(sections) == 0 {
+		sections = append(sections, "No links: there are no groups below this one.\n")
+	}
+	if notes != "" {
+		sections = append(sections, notes)
+	}
+	return strings.Join(sections, "\n")
+}
 
+// absentText returns a line for each site or group that did not answer, unless its link already says that the
+// values are unknown.
+func (d Links) absentText(style Style) (text string) {
 	for _, a := range d.Absent {
-		// Add a note for each absent site or group, unless the row of its link already says that the values
-		// are unknown.
 		isUnknownLink := func(l groupLink) bool { return l.Group == a.Group && l.Unknown != "" }
 		if !slices.ContainsFunc(d.Links, isUnknownLink) {
-			notes = append(notes, fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
-				style.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason)))
+			text += fmt.Sprintf("%s did not respond, so bytes are missing above: %s\n",
+				style.paint(yellow, Clean(cmp.Or(a.Site, a.Group))), Clean(a.Reason))
 		}
 	}
-
-	if len(parts) == 0 {
-		parts = append(parts, "No links: there are no groups below this one.\n")
-	}
-	if len(notes) > 0 {
-		parts = append(parts, strings.Join(notes, ""))
-	}
-	return strings.Join(parts, "\n")
+	return text
 }
 
 // row returns the cells of the link for the table in Links.Text. now is the time of the document.
@@ -302,17 +308,8 @@ func (l groupLink) detailsText(style Style, now *time.Time) string {
 	}
 
 	writeLine("Budget:", "%s", l.Budget.text(now))
-	if x := l.Budget; x != nil {
-		if o := x.Override; o != nil {
-			override := fmt.Sprintf("override by %s until %s: %s", o.By, timeText(o.Until), o.Reason)
-			writeLine(continued, "%s", strings.TrimSuffix(override, ": "))
-		}
-		if x.Configured > 0 {
-			writeLine(continued, "limits.download is %s", measuredRateText(x.Configured))
-		}
-		if x.UrgentExceeds {
-			writeLine(continued, "urgent content may exceed the budget")
-		}
+	for _, remark := range l.Budget.remarks() {
+		writeLine(continued, "%s", remark)
 	}
 	if l.Children != nil {
 		writeLine("Children:", "%s", l.Children.text(now))
@@ -383,6 +380,25 @@ func (b *linkBudget) text(now *time.Time) string {
 	return text
 }
 
+// remarks returns a line for each thing that modifies the budget of a link. b may be nil.
+func (b *linkBudget) remarks() (lines []string) {
+	if b == nil {
+		return nil
+	}
+
+	if o := b.Override; o != nil {
+		override := fmt.Sprintf("override by %s until %s: %s", o.By, timeText(o.Until), o.Reason)
+		lines = append(lines, strings.TrimSuffix(override, ": ")) // the reason may be empty
+	}
+	if b.Configured > 0 {
+		lines = append(lines, fmt.Sprintf("limits.download is %s", measuredRateText(b.Configured)))
+	}
+	if b.UrgentExceeds {
+		lines = append(lines, "urgent content may exceed the budget")
+	}
+	return lines
+}
+
 // text returns the next limit and the time until it applies. It returns "" if c is nil or a time is not known.
 func (c *linkChange) text(now *time.Time) string {
 	if c == nil || c.At == nil || now == nil {
@@ -412,6 +428,7 @@ func limitText(rate *int64) string {
 
 // measuredRateText formats a measured rate, in bits per second, rounded to three significant digits.
 func measuredRateText(rate int64) string {
+	// unit is the place value of the third digit, such as 100 for 12345.
 	unit := int64(1)
 	for rate/unit >= 1000 {
 		unit *= 10

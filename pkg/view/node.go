@@ -29,35 +29,50 @@ func (n *Node) Failed() bool {
 
 // Text returns one line for each check, then the errors, and then what to do. Checks that can't be made on
 // this node get a note and no line, because a healthy node that pulls from a Harbor always has such checks.
-// Equal notes are printed once.
 func (n *Node) Text(style Style) string {
-	var rows [][]cell
-	var todo todos
-	errorsText := ""
-	notes := ""
+	var made, notMade []NodeCheck
 	for _, c := range n.Checks {
 		if c.State == checkNotMade {
-			note := "\n" + wrap("Note: "+Clean(c.Detail)+".", 0, textWidth)
-			if !strings.Contains(notes, note) {
-				notes += note
-			}
-			continue
+			notMade = append(notMade, c)
+		} else {
+			made = append(made, c)
 		}
+	}
 
+	var rows [][]cell
+	var fixes todos
+	for _, c := range made {
 		stateCell := cell{text: c.State, color: checkColor(c.State)}
 		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), stateCell, plain(c.Detail)})
+		fixes.add(c.Runtime+", "+c.Name, c.Mend) // Mend describes the fix.
+	}
 
-		// Mend describes the fix.
-		todo.add(c.Runtime+", "+c.Name, c.Mend)
-		if c.Error != "" {
-			errorsText += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
+	const noLimit = 0
+	return table(style, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) +
+		nodeNotesText(notMade) + nodeErrorsText(style, made) + fixes.text(style, noLimit)
+}
+
+// nodeNotesText returns the detail of each check as a note. Equal notes are printed once.
+func nodeNotesText(checks []NodeCheck) (text string) {
+	for _, c := range checks {
+		note := "\n" + wrap("Note: "+Clean(c.Detail)+".", 0 /* indent */, textWidth)
+		if !strings.Contains(text, note) {
+			text += note
 		}
 	}
+	return text
+}
 
-	if errorsText != "" {
-		errorsText = "\n" + style.paint(bold, "Errors") + "\n" + errorsText
+// nodeErrorsText returns a section with the full errors of checks, or "" if there are none.
+func nodeErrorsText(style Style, checks []NodeCheck) string {
+	lines := ""
+	for _, c := range checks {
+		if c.Error != "" {
+			lines += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
+		}
 	}
-
-	// The limit 0 lists all fixes.
-	return table(style, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + notes + errorsText + todo.text(style, 0)
+	if lines == "" {
+		return ""
+	}
+	return "\n" + style.paint(bold, "Errors") + "\n" + lines
 }

@@ -49,27 +49,37 @@ func PoliciesOf(list []*catalogv1.Policy) Policies {
 	return doc
 }
 
+// policyColumn is a column in the table of policies.
+type policyColumn struct {
+	name    string
+	valueOf func(Policy) string
+}
+
+// optionalPolicyColumns are displayed only if a policy has a value for them.
+var optionalPolicyColumns = []policyColumn{
+	{"ROLLED BACK", func(p Policy) string { return p.RolledBack }},
+	{"APPROVAL", func(p Policy) string { return p.Approval }},
+	{"PLAN", func(p Policy) string { return p.Plan }},
+}
+
+// usedOptionalColumns returns the optional columns for which at least one of the policies has a value.
+func usedOptionalColumns(policies []Policy) (used []policyColumn) {
+	for _, column := range optionalPolicyColumns {
+		hasValue := func(p Policy) bool { return column.valueOf(p) != "" }
+		if slices.ContainsFunc(policies, hasValue) {
+			used = append(used, column)
+		}
+	}
+	return used
+}
+
 // Text lists the policies in order of precedence.
 func (d Policies) Text(style Style) string {
 	if len(d.Policies) == 0 {
 		return "No policies: all repositories use cascade delivery.\n"
 	}
 
-	// These columns are displayed only if a policy has a value for them.
-	type column struct {
-		name    string
-		valueOf func(Policy) string
-	}
-	optional := []column{
-		{"ROLLED BACK", func(p Policy) string { return p.RolledBack }},
-		{"APPROVAL", func(p Policy) string { return p.Approval }},
-		{"PLAN", func(p Policy) string { return p.Plan }},
-	}
-	isUnused := func(c column) bool {
-		return !slices.ContainsFunc(d.Policies, func(p Policy) bool { return c.valueOf(p) != "" })
-	}
-	optional = slices.DeleteFunc(optional, isUnused)
-
+	optional := usedOptionalColumns(d.Policies)
 	header := []string{"POLICY", "DELIVERY", "MAX FREEZE"}
 	for _, c := range optional {
 		header = append(header, c.name)

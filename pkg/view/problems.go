@@ -118,7 +118,9 @@ func OutagesOf(problems []Problem) map[string]Problem {
 // For example, if hq/gd is down, the sites of hq/gd/sz can't report although their agents may be running. So
 // these sites get the fix for hq/gd, like the sites of hq/gd itself.
 func (t *Tree) redirectFixes() {
-	if !slices.ContainsFunc(t.Groups, func(g Group) bool { return problem.IsDown(g.facts()) }) {
+	// The methods facts convert a group or a member to the message that package problem reads.
+	isDown := func(g Group) bool { return problem.IsDown(g.facts()) }
+	if !slices.ContainsFunc(t.Groups, isDown) {
 		return // no group is down, so there is no need to derive the problems
 	}
 
@@ -134,9 +136,12 @@ func (t *Tree) redirectFixes() {
 	}
 
 	for _, g := range t.Groups {
+		outage := outages[g.Group]
+		if outage.Fix == "" {
+			continue // no outage affects the group, or the outage has no fix
+		}
 		for i, m := range g.Members {
-			outage := outages[g.Group]
-			if outage.Fix != "" && problem.IsOnlySilent(m.facts()) {
+			if problem.IsOnlySilent(m.facts()) {
 				g.Members[i].Mend = outage.Fix
 				g.Members[i].Sentences.Mend = outage.Sentences.Fix
 			}

@@ -90,7 +90,8 @@ type PreflightSite struct {
 // isReady reports whether nothing is known that would prevent the site from receiving the release.
 func (p PreflightSite) isReady() bool {
 	isHealthy := slices.Contains([]states.Site{states.Synced, states.Syncing, states.Witness}, states.Site(p.State))
-	return isHealthy && p.Reason == "" && !slices.ContainsFunc(p.Checks, Check.hasFinding)
+	hasFindings := slices.ContainsFunc(p.Checks, func(c Check) bool { return c.hasFinding() })
+	return isHealthy && p.Reason == "" && !hasFindings
 }
 
 // concern returns how much attention the site needs.
@@ -151,29 +152,33 @@ func (p Promotion) Text(style Style) string {
 	if !p.DryRun {
 		return p.Rollout.Text(style) + warningsText(style, p.Warnings)
 	}
+	return p.changesText(style) + p.planAndSitesText(style) + warningsText(style, p.Warnings)
+}
 
-	text := p.refsText(style) + "\n" + p.planText(style) + p.readinessText()
+// planAndSitesText is the main part of the preview: the refs, the waves, and which sites are ready.
+func (p Promotion) planAndSitesText(style Style) string {
+	plan := p.refsText(style) + "\n" + p.planText(style) + p.readinessText()
 
-	unready, ready := triage(p.Preflight, PreflightSite.concern)
-	unreadyText := p.preflightText(style, "Not ready", unready)
-
-	switch {
-	case style.All:
-		text += unreadyText + p.preflightText(style, "Ready", ready)
-	case style.shouldFold(len(p.Preflight)):
-		// There are many sites, so the ready ones are only counted.
-		if len(unready) > 0 {
-			// The table of unready sites goes before the refs, and [1:] removes its leading empty line. The table
-			// may have scrolled off the screen when the user is asked to confirm, so a line at the end refers
-			// to it.
-			text = unreadyText[1:] + "\n" + text + "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
-		}
-		text += foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false /* hasDisplayedRows */)
-	default:
-		text += unreadyText
+	// triage sets apart the sites that need no attention.
+	unready, ready := triage(p.Preflight, func(site PreflightSite) concern { return site.concern() })
+	unreadyTable := p.preflightText(style, "Not ready", unready)
+	if style.All {
+		return plan + unreadyTable + p.preflightText(style, "Ready", ready)
+	}
+	if !style.shouldFold(len(p.Preflight)) {
+		return plan + unreadyTable
 	}
 
-	return p.changesText(style) + text + warningsText(style, p.Warnings)
+	// There are many sites, so the ready ones are only counted.
+	readyCount := foldedText("site", slices.Repeat([]string{"ready"}, len(ready)), false /* hasDisplayedRows */)
+	if len(unready) == 0 {
+		return plan + readyCount
+	}
+
+	// The table of unready sites then comes first. It may have scrolled off the screen when the user is asked to
+	// confirm, so a line at the end refers to it.
+	reminder := "\nNot ready: " + Plural(len(unready), "site") + ", see above.\n"
+	return strings.TrimPrefix(unreadyTable, "\n") + "\n" + plan + reminder + readyCount
 }
 
 // changesText describes which images the groups serve now, and which they will serve.
@@ -197,7 +202,8 @@ func (p Promotion) changesText(style Style) string {
 // it lists only the first few.
 func (p Promotion) refsText(style Style) string {
 	n := len(p.Refs) + len(p.Unchanged)
-	if style.All || n <= foldRefsAbove || len(p.Versions) == 0 {
+	mayShorten := n > foldRefsAbove && len(p.Versions) > 0
+	if style.All || !mayShorten {
 		return refsText(style, p.Refs, p.Unchanged)
 	}
 

@@ -44,23 +44,29 @@ func (w *PublishWait) readyWord() string {
 	return "delivered"
 }
 
-// leftOutText names the sites that lack the image, with one line for each reason. It shortens long lists.
-func (w *PublishWait) leftOutText() (text string) {
-	const limit = 10
-	add := func(why string, sites []string) {
-		if len(sites) > 0 {
-			text += fmt.Sprintf("  Left out (%s): %s\n", why, Clean(phrase.List(sites, limit)))
-		}
-	}
+// maxLeftOutSites is the maximum number of sites that one list in leftOutText names.
+const maxLeftOutSites = 10
 
-	add("offline", w.Offline)
+// leftOutText names the sites that lack the image, with one line for each reason. It shortens long lists.
+func (w *PublishWait) leftOutText() string {
+	text := leftOutLine("offline", w.Offline)
+	// A site in Outages answers, so say why it counts as offline.
 	outageSites := slices.Sorted(maps.Keys(w.Outages))
-	for _, site := range outageSites[:min(len(outageSites), limit)] {
+	for _, site := range outageSites[:min(len(outageSites), maxLeftOutSites)] {
 		text += fmt.Sprintf("    %s: %s\n", Clean(site), Clean(w.Outages[site]))
 	}
-	add("other groups", w.OtherGroups)
-	add("not "+w.readyWord(), w.Missing)
+
+	text += leftOutLine("other groups", w.OtherGroups)
+	text += leftOutLine("not "+w.readyWord(), w.Missing)
 	return text
+}
+
+// leftOutLine names the sites that lack the image for one reason. It returns "" if there are none.
+func leftOutLine(why string, sites []string) string {
+	if len(sites) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("  Left out (%s): %s\n", why, Clean(phrase.List(sites, maxLeftOutSites)))
 }
 
 // copiesBelowText returns a line that names the sites in CopiesBelow, or "" if there are none.

@@ -53,22 +53,32 @@ func PurgeWarnings(keptBy, elsewhere []string) (lines []string) {
 // Warnings returns lines that describe what the purge does not remove, each followed by the commands that
 // would remove it.
 func (p PurgedImages) Warnings() (lines []string) {
-	// warn adds one warning, followed by a command for each ref. It adds nothing if there are no refs. The first
-	// verb of the format gets the list of refs.
-	warn := func(format string, refs []string, moreArgs ...any) {
-		if len(refs) > 0 {
-			args := append([]any{phrase.List(refs, maxPurgeListLength)}, moreArgs...)
-			lines = append(lines, fmt.Sprintf(format, args...))
-		}
-		for _, ref := range refs[:min(len(refs), maxPurgeListLength)] {
-			lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
-		}
-	}
+	list := func(items []string) string { return phrase.List(items, maxPurgeListLength) }
 
-	warn("The image is NOT removed, since it is also %s. To remove it, run:", p.KeptBy)
-	warn("Manifests that are also part of %s are NOT removed: %s. Any others are removed. To remove these too, run:",
-		p.SharedWith, phrase.List(p.Shared, maxPurgeListLength))
-	warn("The same image, or a part of it, stays in other repositories, as %s. To remove it there, run:", p.Elsewhere)
+	if len(p.KeptBy) > 0 {
+		lines = append(lines, fmt.Sprintf("The image is NOT removed, since it is also %s. To remove it, run:", list(p.KeptBy)))
+		lines = append(lines, purgeCommands(p.KeptBy)...)
+	}
+	if len(p.SharedWith) > 0 {
+		lines = append(lines, fmt.Sprintf(
+			"Manifests that are also part of %s are NOT removed: %s. Any others are removed. To remove these too, run:",
+			list(p.SharedWith), list(p.Shared)))
+		lines = append(lines, purgeCommands(p.SharedWith)...)
+	}
+	if len(p.Elsewhere) > 0 {
+		lines = append(lines, fmt.Sprintf(
+			"The same image, or a part of it, stays in other repositories, as %s. To remove it there, run:",
+			list(p.Elsewhere)))
+		lines = append(lines, purgeCommands(p.Elsewhere)...)
+	}
+	return lines
+}
+
+// purgeCommands returns a command that purges each of the first maxPurgeListLength refs.
+func purgeCommands(refs []string) (lines []string) {
+	for _, ref := range refs[:min(len(refs), maxPurgeListLength)] {
+		lines = append(lines, "  fanoutctl unpublish "+ref+" --purge")
+	}
 	return lines
 }
 

@@ -188,17 +188,14 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 
 	for _, item := range rollout.GetItems() {
 		ref := rolloutRefOf(item)
-		if ref.SupersededBy != "" && catalog.Ended(rollout) {
-			// The time is zero unless the ref was taken over while this rollout was running.
-			_, takenAt := catalog.TakenOver(rollout, item)
-			ref.supersededAfterEnd = takenAt.IsZero()
-		}
+		ref.supersededAfterEnd = wasSupersededAfterEnd(rollout, item)
 		summary.Refs = append(summary.Refs, ref)
 	}
 	for _, item := range rollout.GetUnchanged() {
 		summary.Unchanged = append(summary.Unchanged, rolloutRefOf(item))
 	}
 
+	// Package problem works out which groups hold the rollout up, or still have its release.
 	facts := problem.RolloutOf(rollout)
 	summary.Since = facts.Since
 	summary.Awaited = facts.Awaited
@@ -213,6 +210,16 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	summary.KeptFix = facts.KeptFix
 
 	return summary
+}
+
+// wasSupersededAfterEnd reports whether a later rollout has changed a ref, but only after this rollout had ended.
+func wasSupersededAfterEnd(rollout *catalogv1.Rollout, item *catalogv1.RolloutItem) bool {
+	if item.GetSupersededBy() == "" || !catalog.Ended(rollout) {
+		return false
+	}
+	// The time is zero unless the ref was taken over while this rollout was running.
+	_, takenAt := catalog.TakenOver(rollout, item)
+	return takenAt.IsZero()
 }
 
 func rolloutRefOf(item *catalogv1.RolloutItem) RolloutRef {

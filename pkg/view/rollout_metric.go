@@ -101,26 +101,35 @@ func (m *GateMetric) progressText(detail string) string {
 		return ""
 	}
 
-	// Leave out the last answer if detail already contains it.
-	answers := m.Answers
-	if n := len(answers); n > 0 && strings.HasPrefix(detail, reasons.GateResult(answers[n-1].Value)) {
-		answers = answers[:n-1]
-	}
-
 	text := ""
 	if m.Count > 1 {
 		text = fmt.Sprintf(", %d of %s", m.Good+m.Bad, Plural(int(m.Count), "answer"))
 	}
-	if len(answers) == 0 {
-		return text
-	}
 
 	var earlier []string
-	for _, a := range answers {
+	for _, a := range m.answersNotIn(detail) {
+		value := a.Value
 		if a.Verdict != catalog.AnswerGood {
-			a.Value += " (" + cmp.Or(a.Verdict, "undecided") + ")"
+			value += " (" + cmp.Or(a.Verdict, "undecided") + ")"
 		}
-		earlier = append(earlier, a.Value)
+		earlier = append(earlier, value)
 	}
-	return text + ", earlier: " + strings.Join(earlier, "; ")
+	if len(earlier) > 0 {
+		text += ", earlier: " + strings.Join(earlier, "; ")
+	}
+	return text
+}
+
+// answersNotIn returns the answers, without the last one if detail already reports it.
+func (m *GateMetric) answersNotIn(detail string) []GateAnswer {
+	if len(m.Answers) == 0 {
+		return nil
+	}
+
+	// The detail of an attempt that got an answer begins with the words of GateResult.
+	last := len(m.Answers) - 1
+	if strings.HasPrefix(detail, reasons.GateResult(m.Answers[last].Value)) {
+		return m.Answers[:last]
+	}
+	return m.Answers
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"html/template"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -30,18 +29,38 @@ type reportTable struct {
 	Rows  [][]string
 }
 
-// auditReport collects the facts and sections of the report. It cleans the facts and all cells with Clean.
+// auditReport collects the facts and sections of the report. It makes the facts and all cells safe to print.
 func (r Rollout) auditReport() auditReport {
-	out := auditReport{Title: "Rollout " + r.ID + ": " + r.Phase}
+	var sections []reportTable
+	if notes := r.releaseNotesReport(); len(notes.Rows) > 0 {
+		sections = append(sections, notes)
+	}
+	sections = append(sections, r.imagesReport(), r.gatesReport(), r.exceptionsReport())
+	sections = append(sections, r.workloadsReport()...)
+	sections = append(sections, r.sitesReport(), r.stepsReport())
+
+	for _, t := range sections {
+		for _, row := range t.Rows {
+			for i := range row {
+				row[i] = Clean(row[i])
+			}
+		}
+	}
+	return auditReport{Title: "Rollout " + r.ID + ": " + r.Phase, Facts: r.reportFacts(), Sections: sections}
+}
+
+// reportFacts returns the names and values at the top of the report. It leaves out those without a value.
+func (r Rollout) reportFacts() (facts [][2]string) {
 	addFact := func(name, value string) {
 		if value != "" {
-			out.Facts = append(out.Facts, [2]string{name, Clean(value)})
+			facts = append(facts, [2]string{name, Clean(value)})
 		}
 	}
 
 	if r.Release != nil {
 		addFact("Release", r.Release.String())
 	}
+	// TrimSuffix drops the separator before an actor or a reason that is empty.
 	addFact("Started", strings.TrimSuffix(timeText(r.Started)+" by "+r.Actor, " by "))
 	addFact("Ended", timeText(r.Ended))
 	addFact("Plan", r.Plan)
@@ -53,34 +72,28 @@ func (r Rollout) auditReport() auditReport {
 		addFact("Also frozen groups", timeText(r.PastFreezes.At)+" "+r.PastFreezes.text())
 	}
 	addFact("As of", timeText(r.AsOf))
+	return facts
+}
 
-	images := reportTable{Title: "Images", Head: []string{"Ref", "Digest", "From"}}
+// releaseNotesReport has a row for each line of the notes in the release file.
+func (r Rollout) releaseNotesReport() reportTable {
+	section := reportTable{Title: "Release notes", Head: []string{"Notes"}}
+	for _, line := range r.Release.noteLines() {
+		section.Rows = append(section.Rows, []string{line})
+	}
+	return section
+}
+
+// imagesReport lists the promoted refs.
+func (r Rollout) imagesReport() reportTable {
+	section := reportTable{Title: "Images", Head: []string{"Ref", "Digest", "From"}}
 	for _, x := range r.Refs {
-		images.Rows = append(images.Rows, []string{x.Ref, x.Digest, x.Source})
+		section.Rows = append(section.Rows, []string{x.Ref, x.Digest, x.Source})
 	}
 	for _, x := range r.Unchanged {
-		images.Rows = append(images.Rows, []string{x.Ref, x.Digest, "unchanged"})
+		section.Rows = append(section.Rows, []string{x.Ref, x.Digest, "unchanged"})
 	}
-
-	out.Sections = []reportTable{images, r.gatesReport(), r.exceptionsReport()}
-	out.Sections = append(out.Sections, r.workloadsReport()...)
-	out.Sections = append(out.Sections, r.sitesReport(), r.stepsReport())
-	if notes := r.Release.noteLines(); len(notes) > 0 {
-		section := reportTable{Title: "Release notes", Head: []string{"Notes"}}
-		for _, line := range notes {
-			section.Rows = append(section.Rows, []string{line})
-		}
-		out.Sections = slices.Insert(out.Sections, 0, section)
-	}
-
-	for _, t := range out.Sections {
-		for _, row := range t.Rows {
-			for i := range row {
-				row[i] = Clean(row[i])
-			}
-		}
-	}
-	return out
+	return section
 }
 
 // gatesReport lists the approvals and checks of all waves, with their results.
@@ -93,26 +106,31 @@ func (r Rollout) gatesReport() reportTable {
 
 	for _, w := range r.Waves {
 		for _, g := range w.Gates {
-			detail := strings.TrimPrefix(g.URL+" "+g.Detail, " ")
-			if g.Metric != nil {
-				detail += " " + g.Metric.Query
-				for _, a := range g.Metric.Answers {
-					detail += fmt.Sprintf("; %s: %s", timeText(a.At), a.text())
-				}
-			}
-
 			result := g.Result
 			if g.Skipped != "" {
 				result = "skipped"
-				detail = strings.TrimSpace(detail) + "; skipped: " + g.Skipped
 			}
-
 			gate := g.When + " the wave: " + g.Kind
-			row := []string{w.Name, gate, result, g.By, timeText(g.At), strings.Trim(detail, "; ")}
-			section.Rows = append(section.Rows, row)
+			section.Rows = append(section.Rows, []string{w.Name, gate, result, g.By, timeText(g.At), g.reportDetail()})
 		}
 	}
 	return section
+}
+
+// reportDetail describes what a gate has checked, the answers that it got, and why a person has skipped it.
+// Each of these parts may be empty, so separators that are left over are trimmed.
+func (g RolloutGate) reportDetail() string {
+	detail := strings.TrimPrefix(g.URL+" "+g.Detail, " ")
+	if g.Metric != nil {
+		detail += " " + g.Metric.Query
+		for _, a := range g.Metric.Answers {
+			detail += fmt.Sprintf("; %s: %s", timeText(a.At), a.text())
+		}
+	}
+	if g.Skipped != "" {
+		detail = strings.TrimSpace(detail) + "; skipped: " + g.Skipped
+	}
+	return strings.Trim(detail, "; ")
 }
 
 // exceptionsReport lists where the rollout departed from its plan:

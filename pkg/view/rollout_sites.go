@@ -83,7 +83,7 @@ func siteLineOf(
 // Otherwise servedSince returns nil.
 func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest string) *time.Time {
 	for _, g := range rollout.GetGroups() {
-		if g.GetGroup() != group || refIndex >= len(rollout.GetItems()) || refIndex >= len(g.GetBefore()) {
+		if g.GetGroup() != group || !movesRef(rollout, g, refIndex) {
 			continue
 		}
 
@@ -97,8 +97,14 @@ func servedSince(rollout *catalogv1.Rollout, group string, refIndex int, digest 
 	return nil
 }
 
-// supersededSiteLine completes the line for a superseded ref. The line describes the site as it was before the
-// later rollout changed the ref: "delivered" if this rollout reached the site first, and "skipped" otherwise.
+// movesRef reports whether a rollout changes the ref at refIndex in a group. Such a ref has an entry in the
+// rollout's Items, and in the group's Before, which has the digests from before the rollout.
+func movesRef(rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, refIndex int) bool {
+	return refIndex < len(rollout.GetItems()) && refIndex < len(group.GetBefore())
+}
+
+// supersededSiteLine completes the line for a ref that a later rollout has promoted too. The line describes the
+// site as it was before that: "delivered" if this rollout reached the site first, and "skipped" otherwise.
 //
 // previousDigest is the group's digest before this rollout. receipt is nil if the site has no receipt.
 func supersededSiteLine(
@@ -173,80 +179,96 @@ func receiptSiteLine(
 }
 
 // storedSiteLine returns the line for one ref at one site from the data that the rollout has stored. If
-// useStored is false, the caller must ignore the line and use the site's current state.
-//
-// The first case that applies decides:
-//
-//  1. The rollout does not concern this ref at this site: use the current state.
-//  2. A later rollout has superseded the ref: describe the site as it was before that rollout.
-//  3. The site has a receipt: describe the delivery or the rollback, unless the receipt is out of date.
-//  4. The site has no receipt: use the outcome of its group if the rollout ended without completing the
-//     group. Otherwise use the current state.
-//
-// [RolloutRef] explains the terms "superseded", "taken over" and "shared".
+// useStored is false, the caller must use the site's current state instead.
 func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIndex int) (line RolloutSite, useStored bool) {
 	groupIndex := slices.IndexFunc(rollout.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
 		return g.GetGroup() == site.GetGroup()
 	})
 	if groupIndex < 0 {
-		return RolloutSite{}, false // Case 1: the site's group is not part of the rollout.
+		return RolloutSite{}, false // The site's group is not part of the rollout.
 	}
 	group := rollout.GetGroups()[groupIndex]
-	if refIndex >= len(rollout.GetItems()) || refIndex >= len(group.GetBefore()) {
-		return RolloutSite{}, false // Case 1: the rollout does not move this ref.
+	if !movesRef(rollout, group, refIndex) {
+		return RolloutSite{}, false
 	}
 
 	item := rollout.GetItems()[refIndex]
 	previousDigest := group.GetBefore()[refIndex]
 	current := site.GetRefs()[refIndex]
-	hasEnded := catalog.Ended(rollout)
 	receipt := findReceipt(group, site.GetSite())
 	line = RolloutSite{Site: site.GetSite(), Group: site.GetGroup(), Ref: item.GetRepository() + ":" + item.GetTag()}
 
-	// Case 1: the site has no receipt and does not subscribe to the ref. A site with a receipt may have
-	// unsubscribed later, for example because it keeps only newer tags, so it is left to the other cases.
-	isUnsubscribed := states.Of(current) == states.Unsubscribed
-	if receipt == nil && isUnsubscribed {
+	switch {
+	case receipt == nil && states.Of(current) == states.Unsubscribed:
+		// The rollout does not concern the site. With a receipt, the site has unsubscribed only later, for
+		// example because it keeps only newer tags.
 		return RolloutSite{}, false
-	}
-
-	// Case 2: the ref is superseded. There are two exceptions, which continue below:
-	//
-	//   - The ref is shared, so it still has the image of this rollout.
-	//   - The site had the release until this rollout ended: it has a receipt, and there was neither a takeover
-	//     (takeoverTime is zero) nor a rollback (Back).
-	_, takeoverTime := catalog.TakenOver(rollout, item)
-	isSupersededNotShared := item.GetSupersededBy() != "" && !item.GetShared()
-	hadReleaseUntilEnd := receipt != nil && takeoverTime.IsZero() && !receipt.GetBack()
-	if isSupersededNotShared && !hadReleaseUntilEnd {
+	case isAffectedByLaterRollout(rollout, item, receipt):
 		return supersededSiteLine(rollout, item, previousDigest, receipt, line), true
-	}
-
-	// Case 3: the receipt records a delivery or a rollback.
-	if receipt != nil {
+	case receipt != nil:
 		line = receiptSiteLine(item, previousDigest, receipt, line)
+		return line, isReceiptUsable(rollout, current, line.Digest)
+	case sharesOutcomeOfGroup(rollout, group, item, current):
+		return groupOutcomeSiteLine(group, item, previousDigest, line), true
+	}
+	return RolloutSite{}, false
+}
 
-		// A receipt is final once the rollout has ended or the site has unsubscribed. Until then the tag can
-		// change again, so the receipt is used only while the site's current state agrees with it.
-		isUpToDate := current.GetDigest() == line.Digest &&
-			states.Of(current).Is(states.Delivered, states.Held, states.Accepted)
-		isReceiptFinal := hasEnded || isUnsubscribed
-		return line, isReceiptFinal || isUpToDate
+// isAffectedByLaterRollout reports whether the line of a site must mention a later rollout that has promoted the
+// same ref. receipt is nil if the site has no receipt.
+func isAffectedByLaterRollout(
+	rollout *catalogv1.Rollout, item *catalogv1.RolloutItem, receipt *catalogv1.RolloutReceipt,
+) bool {
+	// A ref is shared if the later rollout needs the same image, so the ref still has this rollout's image.
+	if item.GetSupersededBy() == "" || item.GetShared() {
+		return false
 	}
 
-	// Case 4: the site has no receipt. Use its current state in these situations:
-	//
-	//   - The rollout has not ended.
-	//   - The group is complete. The receipt can be missing because older versions stored none.
-	//   - The site is still trying to get the release.
-	isGroupComplete := group.GetPhase() == catalog.GroupSucceeded || group.GetPhase() == catalog.GroupRolledBack
-	isGroupFailedOrRunning := group.GetPhase() == catalog.GroupFailed || group.GetPhase() == catalog.GroupRunning
-	stillWantsRelease := isGroupFailedOrRunning && current.GetWant() == item.GetTarget().GetDigest()
-	if !hasEnded || isGroupComplete || stillWantsRelease {
-		return RolloutSite{}, false
+	// The later rollout does not matter to a site that had the release until this rollout ended.
+	_, takeoverTime := catalog.TakenOver(rollout, item)
+	wasTakenOverWhileRunning := !takeoverTime.IsZero()
+	wasRolledBack := receipt.GetBack()
+	hadReleaseUntilEnd := receipt != nil && !wasRolledBack && !wasTakenOverWhileRunning
+	return !hadReleaseUntilEnd
+}
+
+// isReceiptUsable reports whether a site's receipt, according to which the site has digest, should be displayed
+// in place of its current state.
+func isReceiptUsable(rollout *catalogv1.Rollout, current *adminv1.SiteRef, digest string) bool {
+	// A receipt is final once the rollout has ended or the site has unsubscribed.
+	state := states.Of(current)
+	if catalog.Ended(rollout) || state == states.Unsubscribed {
+		return true
+	}
+	// Until then the tag can change again, so the current state must agree with the receipt.
+	return current.GetDigest() == digest && state.Is(states.Delivered, states.Held, states.Accepted)
+}
+
+// sharesOutcomeOfGroup reports whether a site without a receipt is described by the outcome of its group. That
+// is so if the rollout has ended without completing the group, and the site has stopped trying.
+func sharesOutcomeOfGroup(
+	rollout *catalogv1.Rollout, group *catalogv1.RolloutGroup, item *catalogv1.RolloutItem, current *adminv1.SiteRef,
+) bool {
+	if !catalog.Ended(rollout) {
+		return false
 	}
 
-	// The rollout has ended without completing the group, so the site gets the outcome of its group.
+	switch group.GetPhase() {
+	case catalog.GroupSucceeded, catalog.GroupRolledBack:
+		// The group is complete. The receipt can be missing because older versions stored none.
+		return false
+	case catalog.GroupFailed, catalog.GroupRunning:
+		stillWantsRelease := current.GetWant() == item.GetTarget().GetDigest()
+		return !stillWantsRelease
+	}
+	return true
+}
+
+// groupOutcomeSiteLine completes a line with the outcome of a group that the rollout has not completed.
+// previousDigest is the group's digest before this rollout.
+func groupOutcomeSiteLine(
+	group *catalogv1.RolloutGroup, item *catalogv1.RolloutItem, previousDigest string, line RolloutSite,
+) RolloutSite {
 	line.State = group.GetPhase()
 	line.Time = timeOrNil(group.GetSince())
 	line.Reason = group.GetReason()
@@ -256,7 +278,7 @@ func storedSiteLine(rollout *catalogv1.Rollout, site *adminv1.RolloutSite, refIn
 	} else {
 		line.Want = previousDigest
 	}
-	return line, true
+	return line
 }
 
 // findReceipt returns the receipt that a group has stored for a site, or nil if there is none.
