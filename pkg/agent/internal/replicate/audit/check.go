@@ -151,7 +151,7 @@ func (c *checker) checkRecord(ctx context.Context, rec *catalogv1.Record, tagsOn
 
 	rc := &recordCheck{checker: c, rec: rec, tagsOnly: tagsOnly, defects: &defectList{ref: ref}}
 	rc.addImageDamage = rc.defects.add
-	if !c.auditor.Registry.PullRulesMatter(ref) { // the ref itself is attached content
+	if !c.auditor.Registry.PullRulesMatter(ref) { // for example, the ref itself is the tag of a signature
 		rc.addImageDamage = rc.defects.addUnlessForbidden
 	}
 
@@ -355,7 +355,7 @@ func (c *checker) checkTarget(
 	if err != nil && !w.stoppedAtDamage {
 		add(true /* isManifest */, target.GetDigest(), c.auditor.unreadableDamage(err))
 	}
-	return w.checkBlobs(ctx)
+	return w.checkCollected(ctx)
 }
 
 // manifestWalk is the state of one call of checkTarget. It checks each manifest that the walk reads, and collects
@@ -403,8 +403,8 @@ func (w *manifestWalk) collectBlobs(_ *registry.Descriptor, _ registry.Manifest,
 	return nil
 }
 
-// checkBlobs checks the collected blobs concurrently.
-func (w *manifestWalk) checkBlobs(ctx context.Context) error {
+// checkCollected checks the collected blobs concurrently.
+func (w *manifestWalk) checkCollected(ctx context.Context) error {
 	// A layer that is foreign in one manifest and an ordinary blob in another is checked as an ordinary blob.
 	onlyForeign := slices.DeleteFunc(w.foreign, func(layer *catalogv1.Descriptor) bool {
 		return w.isOrdinary[layer.GetDigest()]
