@@ -45,7 +45,7 @@ var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit",
 // no permit is free, or if d.workerRef is zero, which means that the delivery must not wait for the link.
 func (d *delivery) acquirePermit(bytes int64) error {
 	rank := d.deliverer.Refs.Rank(d.ref)
-	rank.Left = max(rank.Left, bytes)
+	rank.Left = max(rank.Left, bytes) // among equal priorities, fewer bytes left to fetch go first
 	mayWaitForLink := d.workerRef != (catalog.Ref{})
 	if !mayWaitForLink || !d.deliverer.Queue.Acquire(queue.KeyOf(d.workerRef), rank) {
 		return noPermit
@@ -111,13 +111,24 @@ func (d *delivery) claimRank() transfer.Rank {
 
 // claimSpace reserves the disk space for the blobs that the plan fetches, until the caller calls release. The
 // disk calls revoke if it takes the space back.
-//
-// Of all refs that do not fit, only the smallest keeps trying. The others get a refs.ShortageError, and wait
-// for that ref.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
-	deliverer := d.deliverer
-	missing := map[string]int64{}
-	bytes := int64(0)
+	missing, totalBytes := d.bytesToWrite(plan)
+	release, err = d.deliverer.Disk.Claim(ctx, &space.Claim{
+		Repo:    d.deliverer.Store.Name(d.progress.repo),
+		Missing: missing,
+		Rank:    d.claimRank,
+		Revoke:  revoke,
+	})
+	if err != nil {
+		return nil, d.handleFailedClaim(totalBytes, err)
+	}
+	d.deliverer.Refs.NoteDiskHasRoom(d.ref)
+	return release, nil
+}
+
+// bytesToWrite returns how many bytes the registry still lacks of each blob that a plan fetches, and their sum.
+func (d *delivery) bytesToWrite(plan reconcile.Plan) (byDigest map[string]int64, total int64) {
+	byDigest = map[string]int64{}
 	for _, step := range slices.Concat(plan.Stages...) {
 		if !isFetch(step) {
 			continue
@@ -126,69 +137,60 @@ func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke f
 		if d.continuesUpload(step.Digest) {
 			size = max(size-d.uploadedBytes(step.Digest), 0)
 		}
-		missing[step.Digest] = size
-		bytes += size
+		byDigest[step.Digest] = size
+		total += size
 	}
+	return byDigest, total
+}
 
-	release, err = deliverer.Disk.Claim(ctx, &space.Claim{
-		Repo:    deliverer.Store.Name(d.progress.repo),
-		Missing: missing,
-		Rank:    d.claimRank,
-		Revoke:  revoke,
-	})
+// handleFailedClaim returns the result of a delivery whose claim of the given bytes has failed with err.
+//
+// Of all refs that do not fit on the disk, only the smallest keeps trying. The others get a refs.ShortageError,
+// and wait for that ref.
+func (d *delivery) handleFailedClaim(bytes int64, err error) error {
 	noRoomErr, isFull := errors.AsType[*causes.NoRoomError](err)
 	switch {
-	case err == nil:
-		deliverer.Refs.NoteDiskHasRoom(d.ref)
-		return release, nil
-	case isFull && noRoomErr.InTransit:
-		return nil, diskBusy
-	case !isFull || d.runsForOtherRef():
-		// The error is not about space, or this delivery runs for another ref, so no shortage is recorded.
-		return nil, err
+	case !isFull:
+		return err
+	case noRoomErr.InTransit:
+		return diskBusy
+	case d.runsForOtherRef():
+		return err // only a ref's own worker records a shortage
 	}
 
-	// If another ref has already failed although it needs no more space than this one, wait for that ref.
-	// Otherwise this ref becomes the one that keeps trying.
-	if shortage, found := deliverer.Refs.ShortageFor(allProjects, d.ref, bytes); found {
+	if shortage, hasSmallerFailed := d.deliverer.Refs.ShortageFor(allProjects, d.ref, bytes); hasSmallerFailed {
 		shortage.Err = err // each ref reports how much space it lacks itself
-		return nil, shortage
+		return shortage
 	}
-	deliverer.Refs.NoteShortage(allProjects, refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
-	return nil, err
+	d.deliverer.Refs.NoteShortage(allProjects, refs.ShortageError{Ref: d.ref, Bytes: bytes, Err: err})
+	return err
 }
 
 // checkSpace returns a refs.ShortageError if the registry has refused another image for lack of space, and
-// that image needs no more than the given bytes.
-//
-// Somebody may have freed space since then. What happens therefore depends on whether this ref is new (it has
-// not failed yet), and whether it is awaited (its priority is above that of a push):
-//
-//   - New and awaited: the ref is not held back.
-//   - Only new: the ref waits, and wakes the refused image for another attempt.
-//   - Only awaited: the ref waits, and wakes the refused image unless the refusal is fresh.
-//   - Neither: the ref only waits.
+// that image needs no more than the given bytes. Somebody may have freed space since then, so checkSpace may
+// also wake the refused image for another attempt.
 func (d *delivery) checkSpace(bytes int64) error {
 	deliverer := d.deliverer
 	shortage, found := deliverer.Refs.ShortageFor(d.projectName(), d.ref, bytes)
-	// An earlier NoRoomError is outdated, because this delivery has just claimed its disk space successfully.
-	outdated := errors.As(shortage.Err, new(*causes.NoRoomError))
-	isOwnRefusal := shortage.Ref == d.workerRef // this is the attempt for which the other refs wait
-	if !found || outdated || isOwnRefusal {
+	switch {
+	case !found:
 		return nil
+	case errors.As(shortage.Err, new(*causes.NoRoomError)):
+		return nil // that is outdated, because this delivery has just claimed its disk space successfully
+	case shortage.Ref == d.workerRef:
+		return nil // this is the attempt for which the other refs wait
 	}
 
 	priority, _ := deliverer.Refs.Priority(d.ref)
-	isNew := deliverer.Queue.Failures(queue.KeyOf(d.ref)) == 0
+	isFirstAttempt := deliverer.Queue.Failures(queue.KeyOf(d.ref)) == 0
 	isAwaited := priority > transferv1.Priority_PRIORITY_PUSH
-	if isNew && isAwaited {
-		return nil
+	if isFirstAttempt && isAwaited {
+		return nil // an image that somebody waits for gets one attempt of its own
 	}
 
-	// Do not answer a fresh refusal by waking the refused image. Each refusal can wake this ref, so the two
-	// would wake each other without end.
-	asksAgain := isAwaited && !shortage.IsFresh()
-	if isNew || asksAgain {
+	// A later attempt must not answer a fresh refusal by waking the refused image. Each refusal can wake this ref,
+	// so the two would wake each other without end.
+	if isFirstAttempt || (isAwaited && !shortage.IsFresh()) {
 		deliverer.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))
 	}
 	return shortage
@@ -207,11 +209,20 @@ func (d *delivery) noteRefusal(bytes int64, err error) {
 		// Record nothing if there was nothing to fetch, or if the attempt or the error belongs to another ref.
 	case errors.Is(err, registry.ErrQuota):
 		deliverer.Refs.NoteShortage(d.projectName(), shortage)
-	case errors.Is(err, registry.ErrDiskFull),
-		errors.As(local.WithFreeSpace(deliverer.Env, deliverer.Config.Registry, err), new(*causes.DiskFullError)):
+	case deliverer.isDiskFull(err):
 		deliverer.Refs.NoteShortage(allProjects, shortage)
 	case errors.Is(err, registry.ErrUnavailable):
 		// The storage of the registry may be down although the registry itself answers.
 		deliverer.registryUnwritable.Store(true)
 	}
+}
+
+// isDiskFull reports whether an error of the registry is due to a full disk. Either the registry says so, or
+// the free space on its disk shows it.
+func (dr *Deliverer) isDiskFull(err error) bool {
+	if errors.Is(err, registry.ErrDiskFull) {
+		return true
+	}
+	explained := local.WithFreeSpace(dr.Env, dr.Config.Registry, err)
+	return errors.As(explained, new(*causes.DiskFullError))
 }

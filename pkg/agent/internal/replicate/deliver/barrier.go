@@ -54,38 +54,54 @@ func (b *barrier) run(ctx context.Context, i int, move func(start func(context.C
 	b.semaphore <- struct{}{}
 	defer func() { <-b.semaphore }()
 
-	started := false
-	markPreparedOnce := sync.OnceFunc(b.markPrepared)
-	err := move(func(ctx context.Context) error {
-		if started {
-			return nil
-		}
+	p := &participant{barrier: b, index: i}
+	err := move(p.start)
+	p.end(err)
+	return err
+}
 
-		// Give up the slot while waiting, so that the remaining moves can prepare.
-		markPreparedOnce()
-		<-b.semaphore
-		err := b.wait(ctx, i)
-		b.semaphore <- struct{}{}
+// participant is the state of one move at a barrier.
+type participant struct {
+	*barrier
+	index    int
+	prepared sync.Once // calls markPrepared
+	started  bool      // whether the move has passed the barrier
+}
 
-		started = err == nil
-		return err
-	})
+// start marks the move as prepared, and waits until it may change its tag.
+func (p *participant) start(ctx context.Context) error {
+	if p.started {
+		return nil
+	}
+	p.prepared.Do(p.markPrepared)
 
+	// Give up the slot while waiting, so that the remaining moves can prepare.
+	<-p.semaphore
+	err := p.wait(ctx, p.index)
+	p.semaphore <- struct{}{}
+
+	p.started = err == nil
+	return err
+}
+
+// end tells the waiting moves that this one has ended with err.
+func (p *participant) end(err error) {
 	// ErrUnsupported does not count as a failure. It means that the registry can't remove tags, so this tag
 	// stays and the other moves continue.
 	hasFailed := err != nil && !errors.Is(err, registry.ErrUnsupported)
+	goesFirst := p.index == p.first
 	// The others wait until this move is prepared. If it goes first, they also wait until it has ended.
-	othersStillWait := !started || i == b.first
-	if hasFailed && othersStillWait {
-		b.failOnce.Do(func() { close(b.failed) })
-	} else if i == b.first {
-		close(b.firstMoved)
+	othersStillWait := !p.started || goesFirst
+	switch {
+	case hasFailed && othersStillWait:
+		p.failOnce.Do(func() { close(p.failed) })
+	case goesFirst:
+		close(p.firstMoved)
 	}
 
 	// Count the move as prepared even if it never called start because its tag needed no change. Otherwise the
 	// other moves would wait for it.
-	markPreparedOnce()
-	return err
+	p.prepared.Do(p.markPrepared)
 }
 
 // markPrepared counts one more move as prepared, and opens the barrier after the last one.
@@ -101,25 +117,29 @@ func (b *barrier) markPrepared() {
 // wait blocks until the move with index i may change its tag. It returns errNotStarted if another move has
 // failed.
 func (b *barrier) wait(ctx context.Context, i int) error {
-	gates := []chan struct{}{b.allPrepared}
-	if b.first >= 0 && b.first != i {
-		gates = append(gates, b.firstMoved)
+	if err := b.waitFor(ctx, b.allPrepared); err != nil {
+		return err
 	}
-
-	for _, gate := range gates {
-		select {
-		case <-gate:
-			// If both channels are closed, the outer select chooses at random, but the failure must win.
-			select {
-			case <-b.failed:
-				return errNotStarted
-			default:
-			}
-		case <-b.failed:
-			return errNotStarted
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if anotherGoesFirst := b.first >= 0 && b.first != i; anotherGoesFirst {
+		return b.waitFor(ctx, b.firstMoved)
 	}
 	return nil
+}
+
+// waitFor blocks until gate is closed. It returns errNotStarted if a move has failed.
+func (b *barrier) waitFor(ctx context.Context, gate <-chan struct{}) error {
+	select {
+	case <-gate:
+	case <-b.failed:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+
+	// The failure must win even if both channels are closed.
+	select {
+	case <-b.failed:
+		return errNotStarted
+	default:
+		return nil
+	}
 }

@@ -38,44 +38,10 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		describeBlob(span, req, mounted, opened, sent)
 	}()
 
-	// Start to fetch the blob, unless it may be mounted. The following steps keep their error in err and do not
-	// return it at once, because a *source.TooLargeError from any of them leads to an upload through a window.
-	switch {
-	case len(step.From) > 0:
-		// Try a mount first, and fetch nothing yet.
-	case d.continuesUpload(step.Digest):
-		if err := d.acquirePermit(req.Size); err != nil {
-			return err
-		}
-		// Nothing has failed. This error only selects pushThroughWindow below, which continues the earlier upload.
-		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.deliverer.Window(req)}
-	default:
-		// Open the blob now, so that bytes already arrive while the registry opens the upload.
-		_, err = blobUpload.open(ctx)
-	}
-
-	// Wait until no other delivery uploads this blob to the embedded registry, which has space reserved for
-	// only one copy.
-	mountFrom := step.From
-	if err == nil && len(mountFrom) == 0 && d.deliverer.Registry.Embedded != nil {
-		var done func()
-		done, err = blobUpload.awaitTurn(ctx)
-		if err == nil {
-			defer done()
-			// Another delivery may have put the blob since the plan was made, so look again for repositories
-			// to mount it from.
-			mountFrom, err = d.deliverer.Store.BlobRepositories(step.Digest)
-		}
-	}
-
-	// If another tag of this repository has brought the blob meanwhile, there is nothing left to mount or to upload.
-	inRepository := slices.Contains(mountFrom, d.deliverer.Store.Name(d.progress.repo))
-	if err == nil && !inRepository {
-		mounted, err = d.deliverer.Registry.PushBlob(ctx, d.progress.repo, step.Digest, blobUpload, mountFrom...)
-	}
-
-	// If the blob does not fit into the spool, start again with a window.
+	mounted, endTurn, err := d.mountOrUpload(ctx, step, blobUpload)
+	defer endTurn()
 	if tooLarge, ok := errors.AsType[*source.TooLargeError](err); ok {
+		// Start again with a window.
 		blobUpload.close(ctx, err)
 		blobUpload = &upload{req: req, arrivals: arrivalCounter{delivery: d}, blob: tooLarge.Window}
 		err = d.pushThroughWindow(ctx, blobUpload, tooLarge.Window)
@@ -84,22 +50,87 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 		return err
 	}
 
-	// The blob needs no more of its reserved disk space. Count it as uploaded, or as a transfer that the mount
-	// has saved.
-	d.deliverer.Disk.Progress(step.Digest, 0 /* unwritten */)
-	if isFetch(step) {
-		blobUpload.arrivals.advanceTo(req.Size)
+	// Record the blob before the turn ends, so that another delivery that waits for it can mount it from this
+	// repository.
+	return d.recordBlob(step, blobUpload, mounted)
+}
+
+// mountOrUpload mounts a blob, or uploads it from the spool. It returns a *source.TooLargeError if the blob must
+// go through a window instead. Other uploads of the blob may wait until the caller calls endTurn, which it must do
+// even after an error.
+func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *upload) (mounted bool, endTurn func(), _ error) {
+	noTurn := func() {}
+	if len(step.From) > 0 {
+		// Fetch nothing unless the mount fails.
+		mounted, err := d.pushUnlessPresent(ctx, u, step.From)
+		return mounted, noTurn, err
 	}
-	if isFetch(step) || !mounted {
-		defer d.progress.bytesUnheld.Add(req.Size)
-	} else if !d.progress.hadImage {
-		d.deliverer.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
+
+	if err := d.startFetch(ctx, u); err != nil {
+		return false, noTurn, err
+	}
+	if d.deliverer.Registry.Embedded == nil {
+		mounted, err := d.pushUnlessPresent(ctx, u, step.From)
+		return mounted, noTurn, err
+	}
+
+	// The embedded registry has space reserved for only one copy of the blob, so its uploads take turns.
+	endTurn, err := u.awaitTurn(ctx)
+	if err != nil {
+		return false, noTurn, err
+	}
+	// Another delivery may have put the blob since the plan was made, so look again for repositories that have it.
+	mountFrom, err := d.deliverer.Store.BlobRepositories(step.Digest)
+	if err != nil {
+		return false, endTurn, err
+	}
+	mounted, err = d.pushUnlessPresent(ctx, u, mountFrom)
+	return mounted, endTurn, err
+}
+
+// startFetch opens a blob at the source, so that bytes already arrive while the registry opens the upload. It
+// returns a *source.TooLargeError if the blob must go through a window.
+func (d *delivery) startFetch(ctx context.Context, u *upload) error {
+	if d.continuesUpload(u.req.Digest) {
+		// An earlier upload through a window was interrupted, and must continue in the same way.
+		if err := d.acquirePermit(u.req.Size); err != nil {
+			return err
+		}
+		return &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.deliverer.Window(u.req)}
+	}
+	_, err := u.open(ctx)
+	return err
+}
+
+// pushUnlessPresent mounts a blob from one of the repositories in mountFrom, or else uploads it. It does nothing
+// if the destination itself is among them, because another tag has brought the blob meanwhile.
+func (d *delivery) pushUnlessPresent(ctx context.Context, u *upload, mountFrom []string) (mounted bool, _ error) {
+	if slices.Contains(mountFrom, d.deliverer.Store.Name(d.progress.repo)) {
+		return false, nil
+	}
+	return d.deliverer.Registry.PushBlob(ctx, d.progress.repo, u.req.Digest, u, mountFrom...)
+}
+
+// recordBlob updates the counts and the store for a blob that is now in the repository.
+func (d *delivery) recordBlob(step reconcile.Step, u *upload, mounted bool) error {
+	size := u.req.Size
+	d.deliverer.Disk.Progress(step.Digest, 0 /* unwritten */) // the blob needs no reserved space any more
+	if isFetch(step) {
+		u.arrivals.advanceTo(size)
+	}
+
+	// A mount saves a transfer, unless this site had the whole image before.
+	isPlannedMount := !isFetch(step) && mounted
+	if isPlannedMount && !d.progress.hadImage {
+		d.deliverer.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(size))
 		d.deliverer.Logger.Debug("mounted a blob", "ref", d.ref.String(), "digest", step.Digest)
 	}
 
-	// Record the blob before the deferred calls close it, so that another delivery that waits for it can mount
-	// it from this repository.
-	return d.deliverer.Store.AddBlobs(d.progress.repo, step.Digest)
+	err := d.deliverer.Store.AddBlobs(d.progress.repo, step.Digest)
+	if !isPlannedMount {
+		d.progress.bytesUnheld.Add(size) // no tag protects these new bytes from garbage collection yet
+	}
+	return err
 }
 
 // upload is a blob on its way into the registry. It implements registry.BlobSource. It opens the blob at the

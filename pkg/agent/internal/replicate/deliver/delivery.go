@@ -87,7 +87,7 @@ func (d *delivery) carryOut(ctx context.Context) error {
 
 	// If the content was meant for the private repository for holds and the registry has refused it, try again
 	// in the repository of the ref, if that is allowed.
-	if err != nil && d.progress.repo != d.ref.Repository {
+	if isPrivateHold := d.progress.repo != d.ref.Repository; err != nil && isPrivateHold {
 		var fallsBack bool
 		fallsBack, err = d.deliverer.Registry.ShouldFallBack(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest(), err)
 		if fallsBack {
@@ -99,9 +99,8 @@ func (d *delivery) carryOut(ctx context.Context) error {
 	return err
 }
 
-// attempt reads the manifests, chooses the repository, and then makes and runs plans until one succeeds, a new
-// plan would not help, or maxPlans is reached.
-func (d *delivery) attempt(ctx context.Context) (err error) {
+// attempt reads the manifests, chooses the repository, and then puts the content.
+func (d *delivery) attempt(ctx context.Context) error {
 	// Adding no bytes resets the ref's byte counts if they belong to another image.
 	d.deliverer.Refs.AddReceived(d.ref, d.wanted.GetTarget().GetDigest(), nil /* bytesBySite */, 0 /* saved */)
 
@@ -127,6 +126,13 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 		return fmt.Errorf("%w: the image was purged", causes.ErrChanged)
 	}
 
+	err := d.runPlans(ctx)
+	d.holdAfterAttempt(ctx, err)
+	return d.withDamage(err)
+}
+
+// runPlans makes and runs plans until one succeeds, a new plan would not help, or maxPlans is reached.
+func (d *delivery) runPlans(ctx context.Context) (err error) {
 	for range maxPlans {
 		err = d.runPlan(ctx)
 		// If err is about a referrer or a foreign layer with a wrong size, leave that part out and run the plan
@@ -141,9 +147,7 @@ func (d *delivery) attempt(ctx context.Context) (err error) {
 			break
 		}
 	}
-
-	d.holdAfterAttempt(ctx, err)
-	return d.withDamage(err)
+	return err
 }
 
 // withDamage extends err if the delivery has found a damaged blob in the registry and has failed to replace
@@ -179,40 +183,20 @@ func (d *delivery) request(target, digest string) transfer.Request {
 
 // runPlan compares the repository with the record, makes a plan, and puts the missing content stage by stage.
 func (d *delivery) runPlan(ctx context.Context) error {
-	if err := d.ensureProject(ctx); err != nil {
+	if err := d.inspectRegistry(ctx); err != nil {
 		return err
 	}
-
-	// Find out which blobs the registry has, and which foreign layers can be left out.
-	if err := d.findBlobs(ctx, d.progress.repo); err != nil {
-		return err
-	}
-	if d.progress.otherRepo != "" {
-		if err := d.findBlobs(ctx, d.progress.otherRepo); err != nil {
-			return err
-		}
-	}
-	if err := d.findForeign(ctx); err != nil {
-		return err
-	}
-
 	plan, err := d.makePlan()
 	if err != nil {
 		return err
 	}
-	if d.progress.bytesPresent < 0 { // still notPlanned
-		d.progress.bytesPresent = d.bytesPresentIn(plan)
-		if err := d.countPresent(); err != nil {
-			return err
-		}
+	if err := d.initProgress(plan); err != nil {
+		return err
 	}
-	d.progress.bytesLeft.Store(plan.BytesToFetch)
-	d.updateSaving(plan)
 
-	// Reserve disk space for the blobs. The disk calls revoke if it gives that space to another image.
+	// The disk calls revoke if it gives the space that it has reserved for the blobs to another image.
 	claimCtx, revoke := context.WithCancel(ctx)
 	defer revoke()
-	d.reportBytesLeft()
 	if plan.BytesToFetch > 0 {
 		release, err := d.claimSpace(ctx, plan, revoke)
 		if err != nil {
@@ -228,18 +212,70 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		// the link requires the permit, and it asks again.
 		_ = d.acquirePermit(plan.BytesToFetch)
 
-		stopHolding := wait.Repeat(ctx, holdInterval, func() { d.holdArrived(ctx) })
-		defer stopHolding()
-		stopEstimating := wait.Repeat(ctx, savingInterval, func() {
-			if d.updateSaving(plan) {
-				d.reportBytesLeft()
-			}
-		})
-		defer stopEstimating()
+		stop := d.startPeriodicWork(ctx, plan)
+		defer stop()
 	}
 
+	if err := d.runStages(ctx, claimCtx, plan); err != nil {
+		return err
+	}
+	if plan.BytesToFetch > 0 {
+		d.deliverer.Refs.NoteStored()
+	}
+	d.offerAsBases()
+	return nil
+}
+
+// inspectRegistry makes sure that the project exists. It then finds out which blobs the registry has, and which
+// foreign layers can be left out.
+func (d *delivery) inspectRegistry(ctx context.Context) error {
+	if err := d.ensureProject(ctx); err != nil {
+		return err
+	}
+	if err := d.findBlobs(ctx, d.progress.repo); err != nil {
+		return err
+	}
+	if d.progress.otherRepo != "" { // blobs can be mounted from there
+		if err := d.findBlobs(ctx, d.progress.otherRepo); err != nil {
+			return err
+		}
+	}
+	return d.findForeign(ctx)
+}
+
+// initProgress sets the byte counts of the delivery from a new plan, and reports them.
+func (d *delivery) initProgress(plan reconcile.Plan) error {
+	if isFirstPlan := d.progress.bytesPresent < 0; isFirstPlan {
+		d.progress.bytesPresent = d.bytesPresentIn(plan)
+		if err := d.countPresent(); err != nil {
+			return err
+		}
+	}
+	d.progress.bytesLeft.Store(plan.BytesToFetch)
+	d.updateSaving(plan)
+	d.reportBytesLeft()
+	return nil
+}
+
+// startPeriodicWork regularly protects the blobs that have arrived from garbage collection, and updates the
+// estimate of the remaining bytes, until stop is called.
+func (d *delivery) startPeriodicWork(ctx context.Context, plan reconcile.Plan) (stop func()) {
+	stopHolding := wait.Repeat(ctx, holdInterval, func() { d.holdArrived(ctx) })
+	stopEstimating := wait.Repeat(ctx, savingInterval, func() {
+		if d.updateSaving(plan) {
+			d.reportBytesLeft()
+		}
+	})
+	return func() {
+		stopEstimating()
+		stopHolding()
+	}
+}
+
+// runStages runs the stages of a plan in order. claimCtx ends with ctx, or when the reserved disk space is
+// revoked. That stops only the stages that fetch blobs.
+func (d *delivery) runStages(ctx, claimCtx context.Context, plan reconcile.Plan) error {
 	for _, stage := range plan.Stages {
-		// A stage that fetches blobs ends if their reserved disk space is revoked.
 		stageCtx := ctx
 		if slices.ContainsFunc(stage, isFetch) {
 			stageCtx = claimCtx
@@ -256,11 +292,6 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
-
-	if plan.BytesToFetch > 0 {
-		d.deliverer.Refs.NoteStored()
-	}
-	d.offerAsBases()
 	return nil
 }
 
@@ -277,9 +308,11 @@ func (d *delivery) runStage(ctx context.Context, stage []reconcile.Step) error {
 			err := d.runStep(ctx, step)
 			if err == nil {
 				d.deliverer.Refs.ClearRefused(d.ref)
-			} else if _, stopped := transfer.StopOf(err); stopped {
+				return nil
+			}
+			if _, stopped := transfer.StopOf(err); stopped {
 				stopErrs[i] = err
-				err = nil
+				return nil
 			}
 			return err
 		})
@@ -454,7 +487,8 @@ func (d *delivery) forgetMissing(err error) (planAgain bool) {
 // missing parts: a registry that is set up for only some platforms accepts an index without them.
 func (d *delivery) forgetLostIndex(ctx context.Context) error {
 	target := d.wanted.GetTarget()
-	if d.kind.isHold() || d.observed == target.GetDigest() || !desired.IsIndex(target) {
+	isServedAlready := d.observed == target.GetDigest()
+	if d.kind.isHold() || isServedAlready || !desired.IsIndex(target) {
 		return nil
 	}
 	if remembered, err := d.deliverer.Store.Marked(d.progress.repo, store.HasManifest, target.GetDigest()); !remembered {

@@ -44,30 +44,11 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return dr.holdPin(ctx, record, repairNumber)
 	}
 
-	// After a restore of headquarters, some older images are needed only for a rollback. Do not fetch them,
-	// but hold them if the registry still has them.
-	for _, target := range catalog.Content(record) {
-		digest := target.Descriptor.GetDigest()
-		if dr.Desired.IsOnlyForRollback(record, digest) && dr.Desired.IsReleased(record, digest) {
-			if err := dr.Registry.Hold(ctx, ref.Repository, digest); err != nil {
-				return err
-			}
-		}
+	if err := dr.holdRollbackImages(ctx, record); err != nil {
+		return err
 	}
-
-	// Fetch the needed images. A PrivateError means that a staged image can't be held in the private
-	// repository. That must not delay the released images, so the error is returned last.
-	var privateErr error
-	for _, target := range dr.Desired.Needed(record) {
-		err := dr.fetchTarget(ctx, ref, record, target)
-		if errors.As(err, new(*causes.PrivateError)) {
-			privateErr = err
-		} else if err != nil {
-			return err
-		}
-	}
-	if privateErr != nil {
-		return privateErr
+	if err := dr.fetchNeeded(ctx, record); err != nil {
+		return err
 	}
 
 	dr.Refs.ConfirmAhead(record, repairNumber)
@@ -75,6 +56,36 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 
 	dr.queueWithSets(ref, record)
 	return nil
+}
+
+// holdRollbackImages holds the older images of a record that are needed only for a rollback after a restore of
+// headquarters. It does not fetch those that the registry no longer has.
+func (dr *Deliverer) holdRollbackImages(ctx context.Context, record *catalogv1.Record) error {
+	for _, target := range catalog.Content(record) {
+		digest := target.Descriptor.GetDigest()
+		if dr.Desired.IsOnlyForRollback(record, digest) && dr.Desired.IsReleased(record, digest) {
+			if err := dr.Registry.Hold(ctx, record.GetRepository(), digest); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// fetchNeeded fetches and holds the images of a record that this site needs.
+func (dr *Deliverer) fetchNeeded(ctx context.Context, record *catalogv1.Record) error {
+	// A PrivateError means that a staged image can't be held in the private repository. That must not delay the
+	// released images, so the error is returned last.
+	var privateErr error
+	for _, target := range dr.Desired.Needed(record) {
+		err := dr.fetchTarget(ctx, catalog.RefOf(record), record, target)
+		if errors.As(err, new(*causes.PrivateError)) {
+			privateErr = err
+		} else if err != nil {
+			return err
+		}
+	}
+	return privateErr
 }
 
 // queueWithSets queues a ref and the tags that move together with it, in a release or in a rollback. They may
@@ -130,6 +141,7 @@ func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
 	rollout := newest.GetRollout()
 	switch {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(record)):
+		// This group should already serve the newest image, so the tag waits for no release.
 		return contentOnly
 	case rollout != "":
 		return sentence.Colon(contentOnly, sentence.New("ahead-of-wave", "the tag waits for its wave of rollout %s", rollout))
@@ -256,8 +268,9 @@ func (d *delivery) leavePrivateRepository(ctx context.Context, heldIn string) (e
 	d.progress.otherRepo = heldIn
 	d.progress.hadImage = true
 
-	// For a hold, check the hold's tag instead of the ref's. Otherwise each attempt would forget the referrers
-	// and put them again, and the registry's notifications of those puts would cause the next attempt.
+	// The store's entries for the ref's repository are reliable only if a tag protects the image there. For a
+	// hold, that is the hold's tag. If it were ignored, each attempt would forget the referrers and put them
+	// again, and the registry's notifications of those puts would cause the next attempt.
 	taggedDigest := d.observed
 	if d.kind.isHold() {
 		taggedDigest, err = d.deliverer.Registry.Observe(ctx, local.HoldRef(ownRepo, ownRepo, digest))
@@ -268,20 +281,27 @@ func (d *delivery) leavePrivateRepository(ctx context.Context, heldIn string) (e
 	return d.forgetImage(ownRepo)
 }
 
+// isHeldAlready reports whether the hold tag need not be put. It relies on the store, except for kindRecheckHold.
+// That kind asks the registry, and always puts a hold in the private repository again.
+func (d *delivery) isHeldAlready(ctx context.Context) (bool, error) {
+	ownRepo := d.ref.Repository
+	digest := d.wanted.GetTarget().GetDigest()
+	if d.kind != kindRecheckHold {
+		return d.deliverer.Registry.HasCompleteHold(d.progress.repo, ownRepo, digest)
+	}
+
+	current, err := d.deliverer.Registry.Observe(ctx, local.HoldRef(d.progress.repo, ownRepo, digest))
+	return current == digest && d.progress.repo == ownRepo, err
+}
+
 // putHold puts the hold tag, which protects the delivered content from the registry's garbage collection while
 // no other tag points to it.
 func (d *delivery) putHold(ctx context.Context) error {
 	ownRepo := d.ref.Repository
 	digest := d.wanted.GetTarget().GetDigest()
 
-	if d.kind == kindRecheckHold {
-		// Ask first: where tags are immutable, the registry even refuses to put the digest that a tag already has.
-		current, err := d.deliverer.Registry.Observe(ctx, local.HoldRef(d.progress.repo, ownRepo, digest))
-		isHeldInOwnRepo := current == digest && d.progress.repo == ownRepo
-		if err != nil || isHeldInOwnRepo {
-			return err
-		}
-	} else if held, err := d.deliverer.Registry.HasCompleteHold(d.progress.repo, ownRepo, digest); err != nil || held {
+	// Check first: where tags are immutable, the registry even refuses to put the digest that a tag already has.
+	if held, err := d.isHeldAlready(ctx); err != nil || held {
 		return err
 	}
 

@@ -41,8 +41,10 @@ func (d *delivery) findForeign(ctx context.Context) error {
 	d.progress.absentForeign = map[string]bool{}
 	d.progress.olderSourceErr = nil
 
+	// A layer may also be mounted from the image's other location, if there is one.
+	mountRepo := cmp.Or(d.progress.otherRepo, d.progress.repo)
 	for digest := range d.foreign {
-		inRegistry, err := d.isBlobRecorded(digest, d.progress.repo, cmp.Or(d.progress.otherRepo, d.progress.repo))
+		inRegistry, err := d.isBlobRecorded(digest, d.progress.repo, mountRepo)
 		if err != nil {
 			return err
 		}
@@ -55,10 +57,11 @@ func (d *delivery) findForeign(ctx context.Context) error {
 			continue
 		}
 
-		// A source may be too old for foreign layers. That does not fail the delivery: errors.As only stores the
-		// error in progress.olderSourceErr, so that it can be reported later.
 		has, err := d.deliverer.Source.Has(ctx, d.request(d.targetOf[digest], digest))
-		if err != nil && !errors.As(err, &d.progress.olderSourceErr) {
+		// A source may be too old for foreign layers. That does not fail the delivery. The error is kept, so that
+		// it can be reported later.
+		isSourceTooOld := errors.As(err, &d.progress.olderSourceErr)
+		if err != nil && !isSourceTooOld {
 			return fmt.Errorf("foreign layer: %w", err)
 		}
 		d.progress.absentForeign[digest] = !has

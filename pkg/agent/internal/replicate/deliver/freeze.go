@@ -45,41 +45,54 @@ func (dr *Deliverer) Freeze(
 	case ownMove == nil:
 		return dr.keepFrozen(ctx, record, observed, freeze, until)
 	}
+	return dr.returnTogether(ctx, record, ownMove)
+}
+
+// returnTogether lets a frozen tag follow a rollback, together with the other tags of that rollout. ownMove is the
+// result of planReturn for record.
+func (dr *Deliverer) returnTogether(ctx context.Context, record *catalogv1.Record, ownMove *move) error {
 	// If members share a registry, only one of them moves the tag. The others get a *refs.Wait.
 	if err := dr.CheckTurn(ctx, ownMove.wanted); err != nil {
 		return err
-	}
-
-	// explain adds the name of the other ref to its error, since the error is reported for this ref.
-	explain := func(other *catalogv1.Record, err error) error {
-		if err == nil || other == record {
-			return err
-		}
-		return fmt.Errorf("its tag goes back together with %s: %w", catalog.RefOf(other), err)
 	}
 
 	// Fetch the content for all tags that return, before any of them moves.
 	rollout, others := dr.returningWith(ownMove.ref, ownMove.observed)
 	records := append([]*catalogv1.Record{record}, others...)
 	for _, other := range records {
-		m, err := dr.planReturn(ctx, other)
-		if m != nil {
-			err = dr.holdAhead(ctx, ownMove.ref, other, m.wanted)
-		}
-		if err != nil {
-			return explain(other, err)
+		if err := dr.fetchForReturn(ctx, ownMove.ref, other); err != nil {
+			return errorInReturn(record, other, err)
 		}
 	}
 
-	err = dr.moveSet(ctx, rollout, records, func(other *catalogv1.Record) (*move, error) {
+	plan := func(other *catalogv1.Record) (*move, error) {
 		m, err := dr.planReturn(ctx, other)
-		return m, explain(other, err)
-	})
-	if err == nil {
-		// Queue the ref in any case: its tag may have returned with another set, or the freeze may have ended.
-		dr.Queue.Add(queue.KeyOf(ownMove.ref))
+		return m, errorInReturn(record, other, err)
 	}
-	return err
+	if err := dr.moveSet(ctx, rollout, records, plan); err != nil {
+		return err
+	}
+	// Queue the ref in any case: its tag may have returned with another set, or the freeze may have ended.
+	dr.Queue.Add(queue.KeyOf(ownMove.ref))
+	return nil
+}
+
+// fetchForReturn fetches and holds the image to which the tag of a record returns, if it does return.
+func (dr *Deliverer) fetchForReturn(ctx context.Context, workerRef catalog.Ref, record *catalogv1.Record) error {
+	m, err := dr.planReturn(ctx, record)
+	if err != nil || m == nil {
+		return err
+	}
+	return dr.holdAhead(ctx, workerRef, record, m.wanted)
+}
+
+// errorInReturn returns the error of the record failed in the form in which it is reported for the record own.
+// If the two differ, the error names the failed ref.
+func errorInReturn(own, failed *catalogv1.Record, err error) error {
+	if err == nil || failed == own {
+		return err
+	}
+	return fmt.Errorf("its tag goes back together with %s: %w", catalog.RefOf(failed), err)
 }
 
 // keepFrozen leaves a tag as it is, and fetches the content to which it will point after the freeze. It then
@@ -126,12 +139,6 @@ func (dr *Deliverer) holdAhead(ctx context.Context, workerRef catalog.Ref, recor
 
 // planReturn returns the move with which a frozen tag follows a rollback (a "return"), or nil if the tag stays
 // as it is.
-//
-// The tag returns only if all of these are true:
-//
-//   - A person has ordered frozen groups to follow the rollback.
-//   - The record lists the former image, if there was one. No other image can be requested from other sites.
-//   - The current image is not known to have been pushed to this registry.
 func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
 	ref := catalog.RefOf(record)
 	seenAt := dr.Env.Now()
@@ -148,17 +155,18 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 		return nil, err
 	}
 
-	// formerDigest is the image from before the rollout. It is empty if the tag did not exist then, and the
-	// move removes the tag.
-	formerDigest, followsRollback := dr.Desired.RollbackDespiteFreezes(record, observed)
-	wanted := dr.Desired.Project(record)
+	// formerDigest is the image from before the rollout. It is empty if the tag did not exist then.
+	formerDigest, isOrdered := dr.Desired.RollbackDespiteFreezes(record, observed)
+	if !isOrdered {
+		return nil, nil // nobody has ordered frozen groups to follow a rollback
+	}
 	removesTag := formerDigest == ""
-	isKnownImage := removesTag ||
-		wanted.GetTarget().GetDigest() == formerDigest ||
-		slices.Contains(wanted.GetHistory(), formerDigest)
-	// An agent that has lost its data can't recognize its own tags, so it does not treat them as pushes.
-	pushedHere := stored.Known && !stored.IsOwn(observed)
-	if !followsRollback || !isKnownImage || pushedHere {
+	if !removesTag && !listsImage(dr.Desired.Project(record), formerDigest) {
+		return nil, nil // an image that the record does not list can't be requested from other sites
+	}
+	// Leave a push to this registry alone. An agent that has lost its data can't tell pushes from its own tags,
+	// and treats none of them as a push.
+	if pushedHere := stored.Known && !stored.IsOwn(observed); pushedHere {
 		return nil, nil
 	}
 
@@ -184,6 +192,11 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	}, observed, seenAt)
 	m.isFrozenReturn = true
 	return m, nil
+}
+
+// listsImage reports whether an image is the target of a record, or is in its history.
+func listsImage(record *catalogv1.Record, digest string) bool {
+	return record.GetTarget().GetDigest() == digest || slices.Contains(record.GetHistory(), digest)
 }
 
 // referrersOfReturn returns the referrers of the image to which a frozen tag returns. It returns nil if digest

@@ -41,38 +41,42 @@ func (d *delivery) holdArrived(ctx context.Context) {
 
 // holdAfterAttempt holds the blobs that have arrived if an attempt has ended with the error err, and so
 // without its tag. It does nothing if ctx has ended or the registry is down.
-//
-// A tag may wait for older tags, because tags are put in the order of their publication. If its content has
-// only just arrived, holdAfterAttempt puts no hold yet. Instead it changes the *refs.Wait in err to end after
-// holdDelay, so that the next attempt holds the content.
 func (d *delivery) holdAfterAttempt(ctx context.Context, err error) {
-	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
-		if w.After > 0 {
-			// Put no hold. A wait with a time limit ends long before the registry would remove the blobs.
-			return
-		}
-
-		held, _ := d.deliverer.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest())
-		switch {
-		case held:
-		// Extend the existing hold now, since a later attempt could not tell which blobs the hold lacks.
-		case d.progress.wrote.Load():
-			// The content has only just arrived, so postpone the hold. In a backlog, most tags wait only until
-			// the concurrent deliveries end, and a hold would double their requests.
-			w.After = holdDelay
-			return
-		default:
-			// Count the blobs that were already present as not held. An earlier attempt may have put them, and
-			// ended before it could hold them.
-			d.progress.bytesUnheld.Add(d.progress.bytesPresent)
-		}
-	}
-
-	if err == nil || ctx.Err() != nil {
+	if err == nil {
 		return
 	}
-	isRegistryOutage := errors.As(err, new(*registry.Error)) && local.IsTemporary(err)
-	if !isRegistryOutage {
-		d.holdArrived(ctx)
+	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
+		if holdNow := d.planHoldDuringWait(w); !holdNow {
+			return
+		}
 	}
+
+	isRegistryOutage := errors.As(err, new(*registry.Error)) && local.IsTemporary(err)
+	if ctx.Err() != nil || isRegistryOutage {
+		return
+	}
+	d.holdArrived(ctx)
+}
+
+// planHoldDuringWait decides when to hold the content of a tag that waits for older tags, which are put first. To
+// postpone the hold, it makes w end after holdDelay, so that the next attempt holds the content.
+func (d *delivery) planHoldDuringWait(w *refs.Wait) (holdNow bool) {
+	if hasTimeLimit := w.After > 0; hasTimeLimit {
+		return false // the wait ends long before the registry would remove the blobs
+	}
+
+	if held, _ := d.deliverer.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest()); held {
+		return true // a later attempt could not tell which blobs the existing hold lacks
+	}
+
+	if hasJustArrived := d.progress.wrote.Load(); hasJustArrived {
+		// In a backlog, most tags wait only until the concurrent deliveries end, and a hold would double their
+		// requests.
+		w.After = holdDelay
+		return false
+	}
+
+	// An earlier attempt may have put the blobs that were already present, and ended before it could hold them.
+	d.progress.bytesUnheld.Add(d.progress.bytesPresent)
+	return true
 }

@@ -35,34 +35,44 @@ func (d *delivery) gather(ctx context.Context) (err error) {
 		}
 	}()
 
-	// The first target is the image, and the others are its referrers. Invalid content does not cancel the
-	// other reads. Its error is handled below.
+	// The first target is the image, and the others are its referrers.
 	targets := desired.Targets(d.progress.record)
-	found := make([][]parsedManifest, len(targets))
-	errs := make([]error, len(targets))
-	err = wait.Each(ctx, len(targets), func(ctx context.Context, i int) (err error) {
-		found[i], err = d.gatherTarget(ctx, targets[i])
-		if source.InvalidContent(err) {
-			errs[i] = err
-			err = nil
-		}
-		return err
-	})
+	found, whyInvalid, err := d.gatherTargets(ctx, targets)
 	if err != nil {
 		return fmt.Errorf("gathering manifests: %w", err)
 	}
 
 	sizes := agreedBlobSizes(found)
 	for i, target := range targets {
-		if errs[i] == nil {
-			errs[i] = d.addManifests(target.GetDigest(), found[i], sizes)
+		targetErr := whyInvalid[i]
+		if targetErr == nil {
+			targetErr = d.addManifests(target.GetDigest(), found[i], sizes)
 		}
 		// An invalid referrer is only left out. leaveOutReferrer refuses that for the image itself.
-		if errs[i] != nil && !d.leaveOutReferrer(target.GetDigest(), errs[i]) {
-			return fmt.Errorf("gathering manifests: %w", errs[i])
+		if targetErr != nil && !d.leaveOutReferrer(target.GetDigest(), targetErr) {
+			return fmt.Errorf("gathering manifests: %w", targetErr)
 		}
 	}
 	return nil
+}
+
+// gatherTargets reads the manifests of several targets concurrently, and returns them in the order of targets.
+// Invalid content does not cancel the other reads. Its error is returned in whyInvalid, at the target's index.
+func (d *delivery) gatherTargets(
+	ctx context.Context, targets []*catalogv1.Descriptor,
+) (found [][]parsedManifest, whyInvalid []error, err error) {
+	found = make([][]parsedManifest, len(targets))
+	whyInvalid = make([]error, len(targets))
+	err = wait.Each(ctx, len(targets), func(ctx context.Context, i int) error {
+		manifests, err := d.gatherTarget(ctx, targets[i])
+		found[i] = manifests
+		if source.InvalidContent(err) {
+			whyInvalid[i] = err
+			return nil
+		}
+		return err
+	})
+	return found, whyInvalid, err
 }
 
 // parsedManifest is a manifest together with its parsed form. Its Content may be nil to save memory.
@@ -84,6 +94,7 @@ func (d *delivery) gatherTarget(ctx context.Context, target *catalogv1.Descripto
 		return d.readManifest(ctx, target.GetDigest(), digest)
 	}
 	collect := func(_ *registry.Descriptor, m registry.Manifest, p registry.Parsed) error {
+		// Keep the content in memory only as long as all targets together stay within the limit.
 		size := int64(len(m.Content))
 		total := d.manifestBytes.Add(size)
 		if total > maxManifestBytes {
@@ -171,8 +182,7 @@ func (d *delivery) addManifests(target string, found []parsedManifest, sizes map
 // Manifests can disagree about a size, so they vote. The image always wins. Among the referrers, the most
 // frequent size wins, and in a tie the smaller one.
 func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
-	sizes := map[string]int64{}
-	votes := map[string]map[int64]int{}
+	votes := map[string]map[int64]int{} // by digest, and then by size
 	for i, target := range targets {
 		for _, m := range target {
 			for _, b := range m.Blobs {
@@ -190,6 +200,7 @@ func agreedBlobSizes(targets [][]parsedManifest) map[string]int64 {
 		}
 	}
 
+	sizes := map[string]int64{}
 	for digest, votesBySize := range votes {
 		candidates := slices.Sorted(maps.Keys(votesBySize))
 		// MaxFunc returns the first of equal elements, which is the smallest size.

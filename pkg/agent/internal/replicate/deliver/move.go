@@ -107,20 +107,10 @@ func (dr *Deliverer) apply(ctx context.Context, m *move, start func(context.Cont
 // finish records in the store that a tag has moved, and emits the event for it. rollout is the ID of the
 // rollout that has moved the tag, or empty.
 func (dr *Deliverer) finish(m *move, rollout string) error {
-	digest := catalog.TagDigest(m.wanted)
-	text := m.describe(rollout)
 	if m.removes() {
-		dr.Events.Normal("Removed", m.ref.String(), text)
+		dr.Events.Normal("Removed", m.ref.String(), m.describe(rollout))
 	} else {
-		if m.isFrozenReturn {
-			// planReturn knew only the digest of the image.
-			m.wanted.Target.MediaType = m.delivery.manifests[digest].MediaType
-		}
-		if m.delivery.progress.served {
-			dr.Events.Normal("Delivered", m.ref.String(), text)
-		}
-		dr.Counts.Delivered(m.seenAt)
-		dr.Refs.SetMissingLayers(m.ref, digest, m.delivery.progress.olderSourceErr)
+		dr.noteDelivery(m, rollout)
 	}
 
 	if err := dr.noteServed(m); err != nil {
@@ -133,6 +123,23 @@ func (dr *Deliverer) finish(m *move, rollout string) error {
 	// Queue the ref again, since its current record still waits for the end of the freeze.
 	defer dr.Queue.Add(queue.KeyOf(m.ref))
 	return dr.Refs.MarkReturned(m.wanted, m.seenAt)
+}
+
+// noteDelivery is the part of finish that applies only to a move that has put its tag.
+func (dr *Deliverer) noteDelivery(m *move, rollout string) {
+	digest := catalog.TagDigest(m.wanted)
+	if m.isFrozenReturn {
+		// planReturn knew only the digest of the image, so complete the descriptor before it is stored.
+		m.wanted.Target.MediaType = m.delivery.manifests[digest].MediaType
+	}
+
+	// A rule of the registry may refuse pulls of the image. It then does not count as served.
+	if m.delivery.progress.served {
+		dr.Events.Normal("Delivered", m.ref.String(), m.describe(rollout))
+	}
+	dr.Counts.Delivered(m.seenAt)
+	// olderSourceErr is set if foreign layers were left out because a source is too old to send them.
+	dr.Refs.SetMissingLayers(m.ref, digest, m.delivery.progress.olderSourceErr)
 }
 
 // describe returns the text of the event about a move. rollout is the ID of the rollout that has moved the
@@ -181,19 +188,21 @@ func (d *delivery) putTag(ctx context.Context) error {
 	deliverer := d.deliverer
 	digest := d.wanted.GetTarget().GetDigest()
 
-	// Check the project again, since the settings may have changed while the content arrived.
+	// The settings may have changed while the content arrived, and may now require a private project.
 	if err := d.closeProject(ctx); err != nil {
 		return err
 	}
 
+	// Clusters may still run the image that loses the tag.
 	deliverer.holdInUse(ctx, d.ref.Repository, d.observed)
+
 	// Retention rules go by push times. So note which newer images will need a later push time than this one.
 	if d.waitsForOlderTags() && d.observed != digest {
-		done, err := deliverer.Dates.BeforePut(ctx, d.progress.record)
+		afterPut, err := deliverer.Dates.BeforePut(ctx, d.progress.record)
 		if err != nil {
 			return err
 		}
-		defer done()
+		defer afterPut()
 	}
 
 	if done, err := deliverer.checkTag(ctx, d.ref, d.observed, digest); done || err != nil {
@@ -212,6 +221,13 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
 
+	return d.writeTag(ctx, manifest)
+}
+
+// writeTag puts the image's manifest under the tag, without any further check.
+func (d *delivery) writeTag(ctx context.Context, manifest registry.Manifest) error {
+	deliverer := d.deliverer
+
 	// Store the intent first, so that after a crash the agent does not mistake its own put for a push.
 	if err := deliverer.Refs.Intend(d.progress.record, d.observed); err != nil {
 		return err
@@ -223,7 +239,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 	deliverer.Registry.TagTime.Add(time.Since(began))
-	return deliverer.Store.MarkManifests(d.ref.Repository, store.HasManifest, digest)
+	return deliverer.Store.MarkManifests(d.ref.Repository, store.HasManifest, d.wanted.GetTarget().GetDigest())
 }
 
 // removeTag deletes the tag of a move, unless it changed since the move was planned.
@@ -263,7 +279,7 @@ func (dr *Deliverer) putBack(ctx context.Context, m *move) error {
 	if err != nil {
 		return err
 	}
-	// Store the intent first, as putTag does.
+	// Store the intent first, as writeTag does.
 	if err := dr.Refs.IntendBack(m.ref, m.observed); err != nil {
 		return err
 	}

@@ -141,31 +141,15 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		return nil
 	}
 
-	// Wait if records may still be missing. One step of a rollout, such as a wave, changes several records,
-	// and they can arrive in parts. More of them may follow if the newest record here belongs to the step, and
-	// headquarters has a higher revision (Head).
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
-	related, lastRevision := recordsOfStep(snap, record)
-	catalogEndsInStep := lastRevision > 0 && lastRevision == snap.Position().GetRevision()
-	stepMayBePartial := catalogEndsInStep && lastRevision < dr.Node.Roster().Head
+	step, lastRevision := recordsOfStep(snap, record)
 	releaseMayBePartial := !m.isRollback && !desired.IsComplete(snap)
-	if stepMayBePartial || releaseMayBePartial {
+	if dr.stepMayBePartial(snap, lastRevision) || releaseMayBePartial {
 		return sentence.New("wait-records", "its tag moves after the other records of its rollout have arrived")
 	}
 
-	// Also check the refs of the record's rollouts. For a rollback, only the rollouts of the current image count.
-	stepSize := len(related)
-	for _, release := range record.GetReleases() {
-		if release.GetRollout() == "" {
-			continue
-		}
-		if !m.isRollback || release.GetTarget().GetDigest() == m.observed {
-			related = slices.AppendSeq(related, snap.InRollout(release.GetRollout()))
-		}
-	}
-
-	for i, other := range related {
+	for i, other := range slices.Concat(step, recordsOfRollouts(snap, record, m)) {
 		ref := catalog.RefOf(other)
 		if seen[ref] {
 			continue
@@ -174,7 +158,7 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 
 		// Neither a broken image of another release nor a tag that can't be deleted may block a fix forever.
 		// So stop waiting for such a ref if it keeps failing.
-		isOfOtherStep := i >= stepSize
+		isOfOtherStep := i >= len(step)
 		isDispensable := isOfOtherStep || dr.Desired.Project(other).GetDeleted()
 		if isDispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaitedFailures {
 			continue
@@ -184,6 +168,29 @@ func (dr *Deliverer) moveWaitReason(ctx context.Context, m *move, seen map[catal
 		}
 	}
 	return nil
+}
+
+// stepMayBePartial reports whether more records of a rollout's step may still arrive. One step, such as a wave,
+// changes several records, and they can arrive in parts. lastRevision is the result of recordsOfStep.
+func (dr *Deliverer) stepMayBePartial(snap *catalog.Snapshot, lastRevision uint64) bool {
+	catalogEndsInStep := lastRevision > 0 && lastRevision == snap.Position().GetRevision()
+	// Head is the newest revision at headquarters.
+	return catalogEndsInStep && lastRevision < dr.Node.Roster().Head
+}
+
+// recordsOfRollouts returns all records of the rollouts that have released the record of the move m. For a
+// rollback, only the rollouts of the tag's current image count.
+func recordsOfRollouts(snap *catalog.Snapshot, record *catalogv1.Record, m *move) (records []*catalogv1.Record) {
+	for _, release := range record.GetReleases() {
+		if release.GetRollout() == "" {
+			continue // it comes from a staged push
+		}
+		if m.isRollback && release.GetTarget().GetDigest() != m.observed {
+			continue
+		}
+		records = slices.AppendSeq(records, snap.InRollout(release.GetRollout()))
+	}
+	return records
 }
 
 func reasonMovesAfter(ref catalog.Ref) *sentence.Sentence {
@@ -232,12 +239,13 @@ func (dr *Deliverer) movesBefore(ctx context.Context, record *catalogv1.Record, 
 		return false // this site does not move the tag at all
 	}
 
-	m := dr.newMove(wanted, stored.Base, stored.At)
-	_ = dr.classify(ctx, m) // the worker of that ref reports any error
-	if m.phase >= p {
+	// Find the phase from the stored state first. The tag is read from the registry only if that phase is earlier.
+	expected := dr.newMove(wanted, stored.Base, stored.At)
+	_ = dr.classify(ctx, expected) // the worker of that ref reports any error
+	if expected.phase >= p {
 		return false
 	}
 
-	m, err = dr.planMove(ctx, record)
-	return m != nil || err != nil
+	planned, err := dr.planMove(ctx, record)
+	return planned != nil || err != nil
 }

@@ -8,7 +8,8 @@ import (
 )
 
 // A team's project in Harbor is created with its first image, even a staged one, so that a promotion can check
-// its quota. But if somebody deletes the project later, a private hold does not create it again.
+// its quota. But if somebody deletes the project later, a private hold does not create it again. A private hold
+// is a tag in fanout's own repository, registry.HeldRepository, which keeps an image that waits for its release.
 
 // ensureProject creates the project that the delivery needs, if it is missing.
 func (d *delivery) ensureProject(ctx context.Context) error {
@@ -49,6 +50,15 @@ func (d *delivery) hadRepository() bool {
 	return hasTags
 }
 
+// wasProjectDeleted reports whether the registry has had the ref's repository, but now lacks its whole project.
+func (d *delivery) wasProjectDeleted(ctx context.Context) bool {
+	if !d.hadRepository() {
+		return false
+	}
+	_, err := d.deliverer.Registry.Resolve(ctx, d.ref.Repository, d.wanted.GetTarget().GetDigest())
+	return errors.Is(err, registry.ErrNoProject)
+}
+
 // holdLocation returns the repository for the hold of the image. If the team's project was deleted at a Harbor
 // of headquarters, that is the private repository for holds, regardless of the setting holds.staged.
 func (d *delivery) holdLocation(ctx context.Context) (string, error) {
@@ -61,13 +71,10 @@ func (d *delivery) holdLocation(ctx context.Context) (string, error) {
 	}
 
 	isHeadquartersHarbor := deliverer.Config.Headquarters() && deliverer.Config.Registry.Type == registry.TypeHarbor
-	projectMayBeDeleted := isHeadquartersHarbor && d.hadRepository()
-	if !projectMayBeDeleted || !deliverer.Desired.MayHoldPrivately() {
+	if !isHeadquartersHarbor || !deliverer.Desired.MayHoldPrivately() {
 		return repo, nil
 	}
-
-	_, err = deliverer.Registry.Resolve(ctx, repo, digest)
-	if errors.Is(err, registry.ErrNoProject) && deliverer.Registry.TryPrivateHolds(ctx) == nil {
+	if d.wasProjectDeleted(ctx) && deliverer.Registry.TryPrivateHolds(ctx) == nil {
 		return registry.HeldRepository, nil
 	}
 	return repo, nil

@@ -21,7 +21,9 @@ func (dr *Deliverer) needsProof(m *move) bool {
 		return false
 	}
 	record, _ := dr.Desired.Record(m.ref)
-	return m.isFrozenReturn || len(record.GetReleases()) > 0 || desired.ChangedBy(record) != ""
+	hasReleases := len(record.GetReleases()) > 0 // some groups get a staged or promoted image
+	wasChangedByRollout := desired.ChangedBy(record) != ""
+	return m.isFrozenReturn || hasReleases || wasChangedByRollout
 }
 
 // proveServed puts the image into its repository without a tag, and returns an error unless a client can pull
@@ -40,6 +42,7 @@ func (d *delivery) proveServed(ctx context.Context) error {
 	}
 
 	refused := reg.HandleRefusal(ctx, d.ref, digest, err)
+	// Report that the tag keeps its current image, and waits to move to this one.
 	refused.Waits = true
 	refused.NextDigest = digest
 	return refused
@@ -75,5 +78,5 @@ func (dr *Deliverer) noteServed(m *move) error {
 	if m.removes() || m.delivery.progress.served || m.isFrozenReturn {
 		return dr.Refs.ClearUnserved(m.ref)
 	}
-	return dr.Refs.SetUnserved(m.ref, m.wanted.GetRevision(), catalog.TagDigest(m.wanted), nil)
+	return dr.Refs.SetUnserved(m.ref, m.wanted.GetRevision(), catalog.TagDigest(m.wanted), nil /* the reason is not known */)
 }

@@ -70,22 +70,30 @@ func (d *delivery) putReferrer(ctx context.Context, digest string) error {
 // emits an event, and the delivery continues.
 func (d *delivery) listReferrers(ctx context.Context) error {
 	for subject, digests := range d.progress.unlisted.take() {
-		for len(digests) > 0 {
-			n, err := d.listBatch(ctx, subject, digests)
-			if errors.Is(err, registry.ErrNoList) {
-				prefix := phrase.Count(len(digests), "referrer") + " can't be listed: "
-				d.deliverer.Events.ReportError("ReferrersNotListed", d.ref.String(), prefix, err)
-				break
-			}
-			if err != nil {
-				return err
-			}
-
-			if err := d.deliverer.Store.MarkManifests(d.progress.repo, store.Listed, digests[:n]...); err != nil {
-				return err
-			}
-			digests = digests[n:]
+		if err := d.listUnderSubject(ctx, subject, digests); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// listUnderSubject adds referrers to the list of one subject, batch by batch.
+func (d *delivery) listUnderSubject(ctx context.Context, subject string, digests []string) error {
+	for len(digests) > 0 {
+		n, err := d.listBatch(ctx, subject, digests)
+		if errors.Is(err, registry.ErrNoList) {
+			prefix := phrase.Count(len(digests), "referrer") + " can't be listed: "
+			d.deliverer.Events.ReportError("ReferrersNotListed", d.ref.String(), prefix, err)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		if err := d.deliverer.Store.MarkManifests(d.progress.repo, store.Listed, digests[:n]...); err != nil {
+			return err
+		}
+		digests = digests[n:]
 	}
 	return nil
 }
@@ -97,15 +105,19 @@ const maxListedBytes = 8 << 20
 // maxListedBytes. It returns their number.
 func (d *delivery) listBatch(ctx context.Context, subject string, digests []string) (n int, err error) {
 	var manifests []registry.Manifest
-	for size := 0; n < len(digests) && size < maxListedBytes; n++ {
-		m, err := d.manifest(ctx, digests[n])
+	size := 0
+	for _, digest := range digests {
+		m, err := d.manifest(ctx, digest)
 		if err != nil {
 			return 0, err
 		}
 		manifests = append(manifests, m)
 		size += len(m.Content)
+		if size >= maxListedBytes {
+			break
+		}
 	}
-	return n, d.deliverer.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
+	return len(manifests), d.deliverer.Registry.EnterReferrers(ctx, d.progress.repo, subject, manifests...)
 }
 
 // leaveOutReferrer removes a referrer from progress.record if err means that the referrer is invalid. target is

@@ -20,7 +20,7 @@ const tagMissing = ""
 
 // refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
 // before the loss, which need not be the image of the current record. If there is no former image, refill
-// returns false and no error. tried does not mean success, so the caller must also check the error.
+// returns false and no error.
 func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (tried bool, _ error) {
 	ref := catalog.RefOf(record)
 	stored, err := dr.Refs.Stored(ref)
@@ -34,30 +34,37 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (trie
 		dr.Refs.Begin(ref, record.GetRevision(), tagMissing)
 		return true, err
 	}
-	if former.Wanted == nil {
+	if hasFormerImage := former.Wanted != nil; !hasFormerImage {
 		return false, nil
 	}
+	return true, dr.refillWith(ctx, record, former)
+}
 
-	// former.From is the signed record that names the former image, and former.Wanted describes that image
-	// alone.
-	if err := cmp.Or(dr.Node.CheckRecord(former.From), dr.CheckTurn(ctx, former.Wanted)); err != nil {
-		return true, err
+// refillWith restores the lost tag of a record with its former image. former.From is the signed record that names
+// that image, and former.Wanted describes the image alone.
+func (dr *Deliverer) refillWith(ctx context.Context, record *catalogv1.Record, former refs.FrozenImage) error {
+	ref := catalog.RefOf(record)
+	signatureErr := dr.Node.CheckRecord(former.From)
+	turnErr := dr.CheckTurn(ctx, former.Wanted) // of the members that share a registry, only one delivers
+	if err := cmp.Or(signatureErr, turnErr); err != nil {
+		return err
 	}
 
 	// If the tag had the image of the current record, an ordinary delivery restores it.
 	if former.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
-		return true, dr.Deliver(ctx, former.Wanted, tagMissing)
+		return dr.Deliver(ctx, former.Wanted, tagMissing)
 	}
 
 	if former.ReferrersUnknown {
+		var err error
 		former.Wanted.Referrers, err = dr.formerReferrers(ctx, former)
 		if err != nil {
 			// Mark the ref as pending, so that the failure is reported.
 			dr.Refs.Begin(ref, record.GetRevision(), tagMissing)
-			return true, err
+			return err
 		}
 	}
-	return true, dr.deliverFormer(ctx, record, former.Wanted)
+	return dr.deliverFormer(ctx, record, former.Wanted)
 }
 
 // formerReferrers returns the referrers of the former image of a frozen tag. If no record lists them, it asks
@@ -80,25 +87,22 @@ func (dr *Deliverer) formerReferrers(ctx context.Context, former refs.FrozenImag
 func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv1.Record) error {
 	m := dr.newMove(wanted, tagMissing, dr.Env.Now())
 	dr.Refs.Begin(m.ref, record.GetRevision(), tagMissing)
-	err := dr.apply(ctx, m, func(context.Context) error {
+	checkStillFrozen := func(context.Context) error {
 		if f, _ := dr.Desired.Frozen(record); f == nil {
 			return fmt.Errorf("%w: the freeze has ended", causes.ErrChanged)
 		}
 		return nil
-	})
+	}
 
-	// Report the image as lost if no source has it. That includes ErrUnavailable, which a source answers if it
-	// lacks the content and can't ask all other sites. While this group is cut off from its parent,
-	// ErrUnavailable proves nothing.
-	isAttached := dr.Node.Roster().Parent != ""
-	sourcesLackIt := isAttached && errors.Is(err, transfer.ErrUnavailable)
-	if errors.Is(err, transfer.ErrNotFound) || sourcesLackIt {
+	err := dr.apply(ctx, m, checkStillFrozen)
+	if dr.meansNoSourceHasIt(err) {
 		return fmt.Errorf("%w: %w", causes.ErrFrozenLost, err)
 	}
 	if err != nil {
 		return err
 	}
 
+	// Only the digest of the former image may have been known, so complete its descriptor before it is stored.
 	if target := wanted.GetTarget(); target.GetMediaType() == "" {
 		target.MediaType = m.delivery.manifests[target.GetDigest()].MediaType
 	}
@@ -106,6 +110,17 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 	// Queue the ref again, since its current record still waits for the end of the freeze.
 	defer dr.Queue.Add(queue.KeyOf(m.ref))
 	return dr.finish(m, "" /* rollout */)
+}
+
+// meansNoSourceHasIt reports whether the error of a delivery means that its image is lost.
+func (dr *Deliverer) meansNoSourceHasIt(err error) bool {
+	if errors.Is(err, transfer.ErrNotFound) {
+		return true
+	}
+	// A source answers ErrUnavailable if it lacks the content and can't ask all other sites. But while this group
+	// is cut off from its parent, that error proves nothing.
+	isAttached := dr.Node.Roster().Parent != ""
+	return isAttached && errors.Is(err, transfer.ErrUnavailable)
 }
 
 // freezeAllows reports whether the freezes let a tag move from the observed digest to the image of wanted.

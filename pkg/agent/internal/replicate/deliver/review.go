@@ -17,47 +17,65 @@ const reviewInterval = time.Second
 
 // keepReviewing regularly lets refs.Table decide whether the delivery of wanted should continue, until stop is
 // called. The table may end the delivery, or change its rank on the link, if newer images have been published.
-//
-// If the record of the ref has moved on to another image, keepReviewing reads the manifests of that successor,
-// and reports to the table how many of its bytes are missing.
 func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	ref := catalog.RefOf(wanted)
-
-	var successor *delivery
-	review := func() {
-		dr.Refs.ReviewKept(ref)
-		if dr.Refs.GoesFirst(ref) {
-			dr.reorder()
-		}
-
-		_, next := dr.Desired.Record(ref)
-		image := catalog.TagDigest(next)
-		if image == "" || image == catalog.TagDigest(wanted) {
-			return
-		}
-
-		if successor == nil || catalog.TagDigest(successor.wanted) != image {
-			d := newDelivery(dr, order{kind: kindGatherOnly, ref: ref, wanted: next, workerRef: ref})
-			if d.gather(ctx) != nil {
-				// Without these manifests, only the running delivery can succeed, so it continues.
-				return
-			}
-			successor = d
-		}
-		dr.Refs.ReviewMoved(ref, successor.missingBytes())
-	}
-
-	if dr.Refs.IsReplaced(ref) {
+	r := &reviewer{deliverer: dr, wanted: wanted}
+	if dr.Refs.IsReplaced(catalog.RefOf(wanted)) {
 		// Review at once: while a budget stops the link, the attempt ends before the first interval has
 		// passed.
-		review()
+		r.review(ctx)
 	}
-	stopRepeating := wait.Repeat(ctx, reviewInterval, review)
+	stopRepeating := wait.Repeat(ctx, reviewInterval, func() { r.review(ctx) })
 	return func() {
 		cancel()
 		stopRepeating()
 	}
+}
+
+// reviewer reviews one running delivery.
+type reviewer struct {
+	deliverer *Deliverer
+	wanted    *catalogv1.Record // the record that is being delivered
+	// successor has the manifests of the last newer image of the same ref that was seen, or is nil. It never runs.
+	successor *delivery
+}
+
+// review tells the table what it needs to decide whether the delivery continues.
+func (r *reviewer) review(ctx context.Context) {
+	dr := r.deliverer
+	ref := catalog.RefOf(r.wanted)
+
+	// Newer tags may have pushed this one out of the tags that the group keeps.
+	dr.Refs.ReviewKept(ref)
+	if dr.Refs.GoesFirst(ref) {
+		dr.reorder()
+	}
+
+	// If the tag itself has moved on to another image, the decision depends on how much of that one is missing.
+	_, current := dr.Desired.Record(ref)
+	image := catalog.TagDigest(current)
+	if image == "" || image == catalog.TagDigest(r.wanted) {
+		return
+	}
+	if err := r.gatherSuccessor(ctx, current); err != nil {
+		return // without these manifests, only the running delivery can succeed, so it continues
+	}
+	dr.Refs.ReviewMoved(ref, r.successor.missingBytes())
+}
+
+// gatherSuccessor reads the manifests of a record's image into r.successor, unless they are there already.
+func (r *reviewer) gatherSuccessor(ctx context.Context, record *catalogv1.Record) error {
+	if r.successor != nil && catalog.TagDigest(r.successor.wanted) == catalog.TagDigest(record) {
+		return nil
+	}
+
+	ref := catalog.RefOf(r.wanted)
+	d := newDelivery(r.deliverer, order{kind: kindGatherOnly, ref: ref, wanted: record, workerRef: ref})
+	if err := d.gather(ctx); err != nil {
+		return err
+	}
+	r.successor = d
+	return nil
 }
 
 // reorder calls Reorder at most once a second. The call is needed because a blob that waits for the link does

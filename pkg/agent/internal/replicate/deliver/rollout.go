@@ -24,7 +24,7 @@ func (dr *Deliverer) MoveWithRollout(
 	ctx context.Context, record *catalogv1.Record, observed string,
 ) (handled bool, _ error) {
 	rollout, isRollback := desired.RolloutOf(record, dr.Config.Group, observed)
-	if !isRollback && !dr.Desired.Project(record).GetDeleted() {
+	if isRelease := !isRollback && !dr.Desired.Project(record).GetDeleted(); isRelease {
 		if err := dr.checkTakenOver(record, rollout); err != nil {
 			return true, err
 		}
@@ -35,35 +35,48 @@ func (dr *Deliverer) MoveWithRollout(
 		return dr.checkEarlierPhase(ctx, record, observed)
 	}
 
-	// The set moves only when the content of all its tags is here.
-	ref := catalog.RefOf(record)
-	if !dr.canMove(record) {
-		// A PrivateError means that a staged image can't be held in the private repository. If that is another
-		// image of the record, it does not stop this tag.
-		if err := dr.FetchAhead(ctx, ref); err != nil {
-			onlyOtherImageFailed := errors.As(err, new(*causes.PrivateError)) && dr.canMove(record)
-			if !onlyOtherImageFailed {
-				return true, err
-			}
-		}
+	return true, dr.moveWhenSetIsReady(ctx, rollout, record, others, observed)
+}
+
+// moveWhenSetIsReady moves the tag of record together with those of others, if the content of all of them is here
+// and none of them is frozen. Otherwise the tag waits.
+func (dr *Deliverer) moveWhenSetIsReady(
+	ctx context.Context, rollout string, record *catalogv1.Record, others []*catalogv1.Record, observed string,
+) error {
+	if err := dr.fetchForMove(ctx, record); err != nil {
+		return err
 	}
 	for _, other := range others {
 		if !dr.canMove(other) {
-			return true, waitForSet(record, sentence.New("wait-set",
+			return waitForSet(record, sentence.New("wait-set",
 				"its content is here; its tag moves together with %s, whose content is not here yet", catalog.RefOf(other)))
 		}
 	}
 
-	// If one tag of the set is frozen, all of them wait.
 	for _, other := range others {
 		if freeze, until := dr.Desired.Frozen(other); freeze != nil {
-			return true, dr.keepFrozen(ctx, record, observed, freeze, until)
+			return dr.keepFrozen(ctx, record, observed, freeze, until)
 		}
 	}
 
 	set := append([]*catalogv1.Record{record}, others...)
 	plan := func(record *catalogv1.Record) (*move, error) { return dr.planMove(ctx, record) }
-	return true, dr.moveSet(ctx, rollout, set, plan)
+	return dr.moveSet(ctx, rollout, set, plan)
+}
+
+// fetchForMove fetches the content that the tag of a record needs before it can move.
+func (dr *Deliverer) fetchForMove(ctx context.Context, record *catalogv1.Record) error {
+	if dr.canMove(record) {
+		return nil
+	}
+
+	err := dr.FetchAhead(ctx, catalog.RefOf(record))
+	// A PrivateError means that a staged image can't be held in the private repository. If that is another image
+	// of the record, it does not stop this tag.
+	if errors.As(err, new(*causes.PrivateError)) && dr.canMove(record) {
+		return nil
+	}
+	return err
 }
 
 // checkEarlierPhase lets a tag that moves alone wait for an earlier phase of its release. For example, a Helm
@@ -90,7 +103,11 @@ func (dr *Deliverer) checkEarlierPhase(
 func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
 	repo := record.GetRepository()
 	digest := catalog.TagDigest(dr.Desired.Project(record))
-	return digest == "" || dr.Refs.HasAhead(record) || dr.hasCompleteHold(repo, digest)
+	if isRemoval := digest == ""; isRemoval {
+		return true
+	}
+	// Either all images of the record were fetched ahead, or at least this one is here under a hold tag.
+	return dr.Refs.HasAhead(record) || dr.hasCompleteHold(repo, digest)
 }
 
 // planMove returns the move that the tag of a record still needs, or nil if it needs none. A tag that somebody

@@ -128,24 +128,23 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 
 // applyPhases applies and finishes the moves of a set, one phase after the other. set must be sorted by phase.
 // The result is the outcome for the worker's ref.
-func (dr *Deliverer) applyPhases(
-	ctx context.Context, rollout string, records []*catalogv1.Record, set []*move,
-) (outcome error) {
+func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []*catalogv1.Record, set []*move) error {
 	workerRef := catalog.RefOf(records[0])
 	workerRefMoved := false
+	// notRemoved is the error with which the registry has refused to remove the tag of workerRef. That stops no
+	// other move.
+	var notRemoved error
+
 	for len(set) > 0 {
 		current, later := splitFirstPhase(set)
 		if reason := dr.phaseWaitReason(ctx, current, records); reason != nil {
 			currentWait := dr.postpone(workerRef, current, reason)
 			laterWait := dr.postpone(workerRef, later, reasonMovesAfter(current[0].ref))
-			return cmp.Or(outcome, currentWait, laterWait)
+			return cmp.Or(notRemoved, currentWait, laterWait)
 		}
 
 		// A completed phase is never undone, so prepare the later phases before any tag of this one moves.
-		err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
-			return errorInSet(workerRef, later[i], dr.prepare(ctx, later[i], noLinkWait))
-		})
-		if err != nil {
+		if err := dr.prepareAll(ctx, workerRef, later); err != nil {
 			return err
 		}
 
@@ -153,26 +152,43 @@ func (dr *Deliverer) applyPhases(
 		if err != nil && workerRefMoved {
 			// The worker's ref has moved in an earlier phase. The failed ref is queued, and reports the error
 			// itself.
-			return outcome
+			return notRemoved
 		}
 		if err != nil {
 			return err
 		}
-
-		for _, m := range moved {
-			if err := dr.finish(m, rollout); err != nil {
-				return err
-			}
-			dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
-			workerRefMoved = workerRefMoved || m.ref == workerRef
+		if err := dr.finishAll(moved, rollout); err != nil {
+			return err
 		}
 
+		if slices.ContainsFunc(moved, func(m *move) bool { return m.ref == workerRef }) {
+			workerRefMoved = true
+		}
+		notRemoved = cmp.Or(notRemoved, unsupportedErr)
 		set = later
-		outcome = cmp.Or(outcome, unsupportedErr)
 	}
 
 	delete(dr.sets.lastFailed, rollout)
-	return outcome
+	return notRemoved
+}
+
+// prepareAll prepares moves concurrently, without waiting for the link. It returns the first error as it is
+// reported for workerRef.
+func (dr *Deliverer) prepareAll(ctx context.Context, workerRef catalog.Ref, moves []*move) error {
+	return wait.Each(ctx, len(moves), func(ctx context.Context, i int) error {
+		return errorInSet(workerRef, moves[i], dr.prepare(ctx, moves[i], noLinkWait))
+	})
+}
+
+// finishAll records the moves that were applied, and wakes their refs, which have waited for the set.
+func (dr *Deliverer) finishAll(moved []*move, rollout string) error {
+	for _, m := range moved {
+		if err := dr.finish(m, rollout); err != nil {
+			return err
+		}
+		dr.Queue.WakeKey(queue.Set, queue.KeyOf(m.ref))
+	}
+	return nil
 }
 
 // splitFirstPhase returns the moves of the earliest phase in a set, and the other moves. set must be sorted by
@@ -219,12 +235,44 @@ func errorInSet(ref catalog.Ref, m *move, err error) error {
 // applyAll applies the moves of one phase at the same time, and returns the moves that succeeded. If one
 // fails, it puts the other tags back, and returns the error as it is reported for workerRef. unsupportedErr is
 // set if the registry can't remove the tag of workerRef, which does not count as a failure.
-//
-// The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
-// attempt would change the other tags for a moment.
 func (dr *Deliverer) applyAll(
 	ctx context.Context, workerRef catalog.Ref, rollout string, set []*move,
 ) (moved []*move, unsupportedErr, err error) {
+	var failed *move
+	var failure error
+	for i, err := range dr.applyAtBarrier(ctx, rollout, set) {
+		m := set[i]
+		switch {
+		case err == nil:
+			moved = append(moved, m)
+		case m.removes() && errors.Is(err, registry.ErrUnsupported):
+			if m.ref == workerRef {
+				unsupportedErr = err
+			}
+		case failed == nil || errors.Is(failure, errNotStarted):
+			// errNotStarted is only the consequence of another failure, so a later error replaces it.
+			failed = m
+			failure = err
+		}
+	}
+	if failed == nil {
+		return moved, unsupportedErr, nil
+	}
+
+	dr.sets.noteFailed(rollout, failed.ref)
+	dr.putBackAll(ctx, moved)
+	if failed.ref != workerRef {
+		dr.Queue.Add(queue.KeyOf(failed.ref))
+	}
+	return nil, nil, errorInSet(workerRef, failed, failure)
+}
+
+// applyAtBarrier applies moves concurrently, so that no tag changes before all moves are prepared. It returns
+// the error of each move.
+//
+// The move that failed last time goes first. Otherwise, if the registry refused one tag permanently, each
+// attempt would change the other tags for a moment.
+func (dr *Deliverer) applyAtBarrier(ctx context.Context, rollout string, set []*move) []error {
 	first := slices.IndexFunc(set, func(m *move) bool { return m.ref == dr.sets.lastFailed[rollout] })
 	startBarrier := newBarrier(len(set), first)
 	errs := make([]error, len(set))
@@ -237,38 +285,15 @@ func (dr *Deliverer) applyAll(
 		})
 	}
 	moving.Wait()
+	return errs
+}
 
-	// Find the move that has caused a failure. errNotStarted is only a consequence, so any other error
-	// replaces it.
-	failed := -1
-	for i, m := range set {
-		switch {
-		case errs[i] == nil:
-			moved = append(moved, m)
-		case m.removes() && errors.Is(errs[i], registry.ErrUnsupported):
-			if m.ref == workerRef {
-				unsupportedErr = errs[i]
-			}
-		case failed < 0 || errors.Is(errs[failed], errNotStarted):
-			failed = i
-		}
+// noteFailed records which ref of a rollout has failed to move. The caller must hold s.lock.
+func (s *moveSets) noteFailed(rollout string, ref catalog.Ref) {
+	if s.lastFailed == nil || len(s.lastFailed) > maxLastFailed {
+		s.lastFailed = map[string]catalog.Ref{}
 	}
-	if failed < 0 {
-		return moved, unsupportedErr, nil
-	}
-
-	if dr.sets.lastFailed == nil || len(dr.sets.lastFailed) > maxLastFailed {
-		dr.sets.lastFailed = map[string]catalog.Ref{}
-	}
-	m := set[failed]
-	err = errs[failed]
-	dr.sets.lastFailed[rollout] = m.ref
-
-	dr.putBackAll(ctx, moved)
-	if m.ref != workerRef {
-		dr.Queue.Add(queue.KeyOf(m.ref))
-	}
-	return nil, nil, errorInSet(workerRef, m, err)
+	s.lastFailed[rollout] = ref
 }
 
 // putBackAll gives the moved tags their former images again. If that fails for a tag, the tag stays as it is

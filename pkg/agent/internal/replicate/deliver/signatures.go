@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -114,7 +115,7 @@ func (dr *Deliverer) holdForUndo(ctx context.Context, m *move) error {
 // registry accepts an image without its referrers.
 func (d *delivery) forgetLostReferrers(ctx context.Context) error {
 	if d.kind.isHold() || d.observed == d.wanted.GetTarget().GetDigest() {
-		return nil
+		return nil // no tag moves
 	}
 
 	known := map[string][]string{} // the digests of the referrers that the store lists, by subject
@@ -166,44 +167,27 @@ func (d *delivery) restoreSignatures(ctx context.Context) error {
 	return nil
 }
 
-// restoreSignature delivers the signature in record if its tag is missing, and one of these applies:
-//
-//   - This site has had the tag before.
-//   - This site holds the content of the signature.
-//   - The signed image is pinned, staged or in a rollout, which isImageHeld reports.
-//
-// Otherwise the first delivery of a signature is left to the worker of its own ref, because a push must not
-// wait for a signature that has a lower priority. An expired signature, or one that the group does not keep,
-// is only restored if it is held.
+// restoreSignature delivers the signature in record if its tag is missing, and this delivery is responsible for
+// it. isImageHeld is true if the signed image is pinned, staged or in a rollout.
 func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Record, isImageHeld bool) error {
 	deliverer := d.deliverer
 	ref := catalog.RefOf(record)
 	wanted := deliverer.Desired.Project(record)
 	stored, err := deliverer.Refs.Stored(ref)
-	if err != nil || wanted.GetDeleted() {
+	if err != nil {
 		return err
 	}
-	digest := wanted.GetTarget().GetDigest()
-	if !deliverer.freezeAllows(wanted, stored, tagMissing) {
+	if !deliverer.shouldRestore(wanted, stored, isImageHeld) {
 		return nil
 	}
 
-	// Base and BaseRevision are the digest and the revision that this site has last applied to the tag. For an
-	// expired ("optional") signature, only the revision is stored. After a failed put, neither field is set.
-	hadTag := stored.Base != "" || stored.BaseRevision > 0
-	isDue := hadTag || isImageHeld
-	isNeeded := isDue && !catalog.Optional(wanted) && deliverer.Desired.Keeps(ref)
-	if !isNeeded && !deliverer.hasCompleteHold(ref.Repository, digest) {
-		return nil
-	}
-
-	seenAt := d.deliverer.Env.Now()
+	seenAt := deliverer.Env.Now()
 	_, err = deliverer.Registry.Resolve(ctx, ref.Repository, ref.Tag)
-	if errors.Is(err, registry.ErrPullRule) {
-		return nil // the tag exists, and only its pull is refused
-	}
-	if !errors.Is(err, registry.ErrNotFound) {
-		return err // nil if the tag exists
+	switch {
+	case err == nil, errors.Is(err, registry.ErrPullRule):
+		return nil // the tag exists, even if its pull is refused
+	case !errors.Is(err, registry.ErrNotFound):
+		return err
 	}
 	if err := deliverer.Node.CheckRecord(record); err != nil {
 		return err
@@ -216,14 +200,37 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	m := deliverer.newMove(wanted, tagMissing, seenAt)
 	m.workerRef = d.workerRef
 	m.signedRefs = append(slices.Clone(d.signedRefs), d.ref)
-	err = deliverer.apply(ctx, m, func(context.Context) error {
+	checkUnchanged := func(context.Context) error {
 		if current, _ := deliverer.Desired.Record(ref); current.GetRevision() != record.GetRevision() {
 			return causes.ErrChanged
 		}
 		return nil
-	})
-	if err != nil {
+	}
+	if err := deliverer.apply(ctx, m, checkUnchanged); err != nil {
 		return err
 	}
 	return deliverer.finish(m, "" /* rollout */)
+}
+
+// shouldRestore reports whether the delivery of an image should also put the missing tag of its signature. stored
+// is the stored state of the signature's ref.
+func (dr *Deliverer) shouldRestore(signature *catalogv1.Record, stored refs.Stored, isImageHeld bool) bool {
+	if signature.GetDeleted() || !dr.freezeAllows(signature, stored, tagMissing) {
+		return false
+	}
+
+	ref := catalog.RefOf(signature)
+	if dr.hasCompleteHold(ref.Repository, signature.GetTarget().GetDigest()) {
+		return true // its content is here
+	}
+	if hasExpired := catalog.Optional(signature); hasExpired || !dr.Desired.Keeps(ref) {
+		return false
+	}
+
+	// Base and BaseRevision are the digest and the revision that this site has last applied to the tag. For an
+	// expired signature, only the revision is stored. After a failed put, neither field is set.
+	hadTag := stored.Base != "" || stored.BaseRevision > 0
+	// The first delivery of a signature is otherwise left to the worker of its own ref, because a push must not
+	// wait for a signature that has a lower priority.
+	return hadTag || isImageHeld
 }
