@@ -18,8 +18,10 @@ import (
 // be translated (SummarySentence, MendSentence). The functions in this file write and read both forms together.
 
 // New returns an explanation with a cause, a summary of what is wrong, and the fix that a person should apply.
-// Both sentences may be nil. If widerCauses has a more general cause, that goes into the field Cause, and the
-// given cause into the field ExactCause.
+// Both sentences may be nil.
+//
+// Earlier versions reported some causes under a more general name, on which scripts and alerts rely. That name then
+// goes into the field Cause, and the given cause into the field ExactCause.
 func New(cause string, summary, fix *sentence.Sentence) *treev1.Trouble {
 	t := &treev1.Trouble{Cause: cause}
 	t.Summary, t.SummarySentence = sentence.Fields(summary)

@@ -19,7 +19,8 @@ type Current struct {
 	Newest string
 	// IsOnlyImage means that the group serves no other image than Newest.
 	IsOnlyImage bool
-	// Live is the set of the digests of the live releases.
+	// Live is the set of the digests of the live releases: the images of channel tags such as "live", or the last
+	// promoted version.
 	Live map[string]bool
 	// Latest has one record for each of the newest images, newest first, and at most maxLatest. If an image
 	// has several tags, the record is that of its newest tag.

@@ -38,38 +38,48 @@ func (v *View) RollbackDespiteFreezes(rec *catalogv1.Record, observed string) (e
 // it reaches an image that stays. For example, if rollouts moved a tag from A to B to C and both were rolled
 // back, C returns to A.
 func rollbackDespiteFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed string) (earlierDigest string, rollsBack bool) {
+	current := observed
 	seen := []string{observed}
 	for {
-		// Go one step back, but only if all freezes allow it and name the same image.
-		current := seen[len(seen)-1]
-		next := ""
-		for i, f := range freezes {
-			to, ok := catalog.ReturnsTo(f, ref, group, current)
-			disagrees := i > 0 && to != next
-			if !ok || disagrees {
-				// The chain ends here, so return the last image that it has reached, if any.
-				return earlierDigest, rollsBack
-			}
-			next = to
+		previous, ok := agreedStepBack(freezes, ref, group, current)
+		if !ok {
+			break
 		}
-
-		if len(freezes) == 0 {
-			return "", false // The tag is not frozen, so no exemption applies.
-		}
-		if slices.Contains(seen, next) {
+		if slices.Contains(seen, previous) {
 			// The rollbacks form a cycle, so every one of these images was rolled back. There is no image to
 			// return to, and the tag stays as it is.
 			return "", false
 		}
-		if next == "" {
-			// The tag did not exist before the rollout, so it is removed.
-			return "", true
+		if previous == "" {
+			return "", true // The tag did not exist before the rollout, so it is removed.
 		}
-
-		earlierDigest = next
-		rollsBack = true
-		seen = append(seen, next)
+		current = previous
+		seen = append(seen, previous)
 	}
+
+	if current == observed {
+		return "", false
+	}
+	return current, true
+}
+
+// agreedStepBack returns the digest to which one exempted rollback takes a tag that has the image current. ok is
+// true only if there are freezes, and all of them allow that step and name the same image.
+func agreedStepBack(freezes []*catalogv1.Freeze, ref catalog.Ref, group, current string) (previous string, ok bool) {
+	if len(freezes) == 0 {
+		return "", false
+	}
+	previous, ok = catalog.ReturnsTo(freezes[0], ref, group, current)
+	if !ok {
+		return "", false
+	}
+
+	for _, f := range freezes[1:] {
+		if other, allows := catalog.ReturnsTo(f, ref, group, current); !allows || other != previous {
+			return "", false
+		}
+	}
+	return previous, true
 }
 
 // ServedAtFreeze returns the digest that the tag of a record had in this group when a freeze started, or "" if
@@ -99,13 +109,14 @@ func (v *View) ServedAtFreeze(
 // when a freeze started. If the group keeps only some tags, the answer requires a complete catalog, and it is
 // false without one.
 func (v *View) wasKeptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref catalog.Ref) bool {
-	if snap.Keep() == 0 && snap.KeepRule() == nil {
+	if !KeepsOnlySomeTags(snap) {
 		return true
 	}
 	if !IsComplete(snap) {
 		return false
 	}
 
+	// The kept tags are computed for a whole repository at once, and are cached for each frozen group.
 	cacheKey := f.GetGroup() + " " + ref.Repository
 	tags := v.keptTagsAtFreeze.get(snap, cacheKey, func(*catalog.Snapshot, string) map[string]bool {
 		snapAtFreeze := snap.RepositoryAtFreeze(f, ref.Repository)

@@ -27,14 +27,20 @@ func (c *repositoryCache[T]) get(snap *catalog.Snapshot, repo string, find func(
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if _, ok := c.values[repo]; !ok || c.snap != snap {
-		if c.snap != snap || len(c.values) >= maxEntries {
-			c.snap = snap
-			c.values = map[string]T{}
-		}
-		c.values[repo] = find(snap, repo)
+	if c.snap != snap {
+		c.snap = snap
+		c.values = map[string]T{}
 	}
-	return c.values[repo]
+	if value, ok := c.values[repo]; ok {
+		return value
+	}
+
+	if len(c.values) >= maxEntries {
+		c.values = map[string]T{}
+	}
+	value := find(snap, repo)
+	c.values[repo] = value
+	return value
 }
 
 // RecordsOfImage returns the records of a repository that refer to an image in any way: as their target, as

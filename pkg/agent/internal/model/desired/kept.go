@@ -21,16 +21,16 @@ func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) 
 
 // KeepsIn is like Keeps, but for the given snapshot.
 func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
-	if snap.Keep() == 0 && snap.KeepRule() == nil {
+	if !KeepsOnlySomeTags(snap) {
 		return true
 	}
 
+	// The set of kept tags is cached for the last snapshot.
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptSnap != snap {
-		kept := v.keptSet(snap)
+		v.kept = v.keptSet(snap)
 		v.keptSnap = snap
-		v.kept = kept
 	}
 	return v.kept.Has(ref)
 }
@@ -117,15 +117,31 @@ func (v *View) WasKeptSince(group string, record *catalogv1.Record, revision uin
 		}
 	}
 
-	// Look at the tags that count against the limit: the selected tags, without signatures and pins
-	// (IsRelease). Count the tags that may have been moved or deleted since the revision, and collect the
-	// others.
+	others, changedTags := tagsAgainstLimit(snap, group, repo, rule, revision)
+
+	// Without a rule, the limit counts tags instead of images. The record was then certainly kept only if no
+	// tag has changed.
+	if rule == nil {
+		return changedTags == 0
+	}
+
+	// The same goes for an image whose place at that revision is unknown.
+	newerImages, isKnown := countNewerImages(others, group, image, revision)
+	if !isKnown {
+		return changedTags == 0
+	}
+	return newerImages+changedTags < int(limit)
+}
+
+// tagsAgainstLimit looks at the tags of a repository that count against a group's limit. changed is the number of
+// those that may have been moved or deleted since revision. others are the remaining ones that the group serves.
+func tagsAgainstLimit(
+	snap *catalog.Snapshot, group, repo string, rule *catalogv1.KeepRule, revision uint64,
+) (others []*catalogv1.Record, changed int) {
 	selects := tagfilter.For(rule.GetTags(), repo)
-	changedTags := 0
-	var servedRecords []*catalogv1.Record
 	for rec := range snap.Repository(repo) {
 		if !catalog.IsRelease(rec.GetTag()) {
-			continue
+			continue // Signatures and pins do not count.
 		}
 		if selects != nil && !selects(rec.GetTag()) {
 			continue
@@ -136,33 +152,27 @@ func (v *View) WasKeptSince(group string, record *catalogv1.Record, revision uin
 		mayHaveMoved := isGone || hadOtherImages
 		switch {
 		case rec.GetRevision() > revision && mayHaveMoved:
-			changedTags++
+			changed++
 		case !isGone && catalog.ShownBy(rec, group) != "":
-			servedRecords = append(servedRecords, rec)
+			others = append(others, rec)
 		}
 	}
+	return others, changed
+}
 
-	// Without a rule, the limit counts tags instead of images. The record was then certainly kept only if no
-	// tag has changed.
-	if rule == nil {
-		return changedTags == 0
-	}
-
-	// Go from the newest tag to the oldest, and count the images that are newer than the record's image. The
-	// record was kept if these images and the changed tags together stay below the limit.
-	slices.SortFunc(servedRecords, catalog.CompareAge)
-	newerImages := map[string]bool{}
-	for _, rec := range servedRecords {
+// countNewerImages returns how many images of the records are newer than image, as a group serves them. isKnown is
+// false if no record has had image unchanged since revision. It sorts records in place, newest first.
+func countNewerImages(records []*catalogv1.Record, group, image string, revision uint64) (count int, isKnown bool) {
+	slices.SortFunc(records, catalog.CompareAge)
+	newer := map[string]bool{}
+	for _, rec := range records {
 		if digest := catalog.ShownBy(rec, group); digest != image {
-			newerImages[digest] = true
+			newer[digest] = true
 		} else if rec.GetRevision() <= revision {
-			return len(newerImages)+changedTags < int(limit)
+			return len(newer), true
 		}
 	}
-
-	// No unchanged tag has the record's image, so its rank at that revision is unknown. Only the absence of
-	// changed tags is proof then.
-	return changedTags == 0
+	return 0, false
 }
 
 // keepSettingsOf returns the value of subscribe.keep and the keep rule of a group, according to this site's

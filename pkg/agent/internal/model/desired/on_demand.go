@@ -25,10 +25,10 @@ const (
 func OnDemand(
 	snap *catalog.Snapshot, record *catalogv1.Record, group string, freezes []*catalogv1.Freeze, now time.Time,
 ) Availability {
-	// projected is the record as the group should serve it. The image is unavailable if it is deleted for all
-	// groups (a tombstone), has expired (Optional), or was purged.
-	projected := catalog.Project(record, group)
-	if catalog.Tombstone(record) || catalog.Optional(projected) {
+	projected := catalog.Project(record, group) // This is the record as the group should serve it.
+	isDeletedForAll := catalog.Tombstone(record)
+	hasExpired := catalog.Optional(projected)
+	if isDeletedForAll || hasExpired {
 		return Unavailable
 	}
 	if snap.Purged(record.GetRepository(), catalog.TagDigest(projected)) {
@@ -40,6 +40,8 @@ func OnDemand(
 		return Unreleased
 	}
 
+	// A frozen group may serve only what it had when its freeze began. If the record from that time is missing or
+	// lost, its revision is 0, so the record counts as changed.
 	if freeze := catalog.FirstFreeze(freezes, record, now); freeze != nil {
 		recordAtFreeze, _ := snap.AtFreeze(freeze, record)
 		if recordAtFreeze.GetRevision() != record.GetRevision() {

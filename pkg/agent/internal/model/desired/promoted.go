@@ -82,17 +82,7 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 	defer x.mu.Unlock()
 
 	x.update(snap)
-	for repo := range repos {
-		for _, p := range x.byRepository[repo] {
-			// If both repositories of a promotion are in repos, take it only once, from its destination.
-			if repo == p.To.Repository || !repos[p.To.Repository] {
-				out = append(out, p)
-			}
-		}
-	}
-	slices.SortStableFunc(out, func(a, b Promotion) int {
-		return cmp.Or(a.Started.Compare(b.Started), strings.Compare(a.Rollout, b.Rollout))
-	})
+	out = x.archivedOf(repos)
 
 	// The index has only the archived rollouts, so search the other rollouts one by one.
 	for _, r := range snap.Rollouts() {
@@ -103,60 +93,97 @@ func (x *Promotions) Of(snap *catalog.Snapshot, repos map[string]bool) (out []Pr
 		}
 	}
 
-	// Drop the promotions whose image is gone. currentImages caches the result of imagesOf by repository.
-	currentImages := map[string]map[string]bool{}
-	return slices.DeleteFunc(out, func(p Promotion) bool {
-		if currentImages[p.To.Repository] == nil {
-			currentImages[p.To.Repository] = imagesOf(snap, p.To.Repository)
+	return withoutGoneImages(snap, out)
+}
+
+// archivedOf returns the promotions of archived rollouts from or into the given repositories, oldest first. x.mu
+// must be held.
+func (x *Promotions) archivedOf(repos map[string]bool) (out []Promotion) {
+	for repo := range repos {
+		for _, p := range x.byRepository[repo] {
+			// If both repositories of a promotion are in repos, take it only once, from its destination.
+			isTakenAtDestination := repo != p.To.Repository && repos[p.To.Repository]
+			if !isTakenAtDestination {
+				out = append(out, p)
+			}
 		}
-		return !currentImages[p.To.Repository][p.Target.GetDigest()]
+	}
+
+	slices.SortStableFunc(out, func(a, b Promotion) int {
+		return cmp.Or(a.Started.Compare(b.Started), strings.Compare(a.Rollout, b.Rollout))
 	})
+	return out
+}
+
+// withoutGoneImages removes the promotions whose image is no longer in the destination repository. It modifies the
+// list.
+func withoutGoneImages(snap *catalog.Snapshot, list []Promotion) []Promotion {
+	imagesByRepository := map[string]map[string]bool{}
+	for _, p := range list {
+		if imagesByRepository[p.To.Repository] == nil {
+			imagesByRepository[p.To.Repository] = imagesOf(snap, p.To.Repository)
+		}
+	}
+	return slices.DeleteFunc(list, func(p Promotion) bool { return !imagesByRepository[p.To.Repository][p.Target.GetDigest()] })
 }
 
 // update brings the index up to date with the archived rollouts of a snapshot. It decodes only the rollouts that
 // were archived since the last call. x.mu must be held.
 func (x *Promotions) update(snap *catalog.Snapshot) {
-	// There is nothing to do if the snapshot has the very same slice as before, because the catalog never
-	// modifies a list in place.
 	archived := snap.Archived()
-	if len(archived) == len(x.archived) {
-		if len(archived) == 0 || &archived[0] == &x.archived[0] {
-			return
-		}
+	if isSameArchive(archived, x.archived) {
+		return
 	}
 
-	// Rebuild all three maps. The old x.byRollout stays until the end, as the cache of decoded rollouts.
-	byRollout := make(map[string][]Promotion, len(archived))
+	decodedBefore := x.byRollout
 	x.archived = archived
+	x.byRollout = make(map[string][]Promotion, len(archived))
 	x.byRepository = map[string][]Promotion{}
 	x.sources = map[image][]catalog.Ref{}
 	for _, a := range archived {
-		promotions, ok := x.byRollout[a.GetId()]
+		promotions, ok := decodedBefore[a.GetId()]
 		if !ok {
-			r, err := catalog.Outline(a)
-			if err != nil {
-				r = nil // skip the rollout; "fanoutctl rollout list --all" reports the error
-			}
-			promotions = promotionsOf(r)
+			promotions = decodePromotions(a)
 		}
 
-		byRollout[a.GetId()] = promotions
+		x.byRollout[a.GetId()] = promotions
 		for _, p := range promotions {
-			p.Archived = true
-			x.byRepository[p.From.Repository] = append(x.byRepository[p.From.Repository], p)
-			x.byRepository[p.To.Repository] = append(x.byRepository[p.To.Repository], p)
-
-			to := image{repository: p.To.Repository, digest: p.Target.GetDigest()}
-			if !slices.Contains(x.sources[to], p.From) {
-				x.sources[to] = append(x.sources[to], p.From)
-			}
+			x.addArchived(p)
 		}
 	}
-
-	x.byRollout = byRollout
 }
 
-// promotionsOf returns the items of a rollout whose image comes from another repository. r may be nil.
+// isSameArchive reports whether two lists of archived rollouts are the very same slice. The catalog never modifies
+// such a list in place, so nothing has changed then.
+func isSameArchive(a, b []*catalogv1.ArchivedRollout) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	return len(a) == 0 || &a[0] == &b[0]
+}
+
+// decodePromotions returns the promotions of an archived rollout, or none if it can't be decoded.
+func decodePromotions(a *catalogv1.ArchivedRollout) []Promotion {
+	r, err := catalog.Outline(a)
+	if err != nil {
+		return nil // "fanoutctl rollout list --all" reports the error.
+	}
+	return promotionsOf(r)
+}
+
+// addArchived adds a promotion of an archived rollout to x.byRepository and x.sources. x.mu must be held.
+func (x *Promotions) addArchived(p Promotion) {
+	p.Archived = true
+	x.byRepository[p.From.Repository] = append(x.byRepository[p.From.Repository], p)
+	x.byRepository[p.To.Repository] = append(x.byRepository[p.To.Repository], p)
+
+	to := image{repository: p.To.Repository, digest: p.Target.GetDigest()}
+	if !slices.Contains(x.sources[to], p.From) {
+		x.sources[to] = append(x.sources[to], p.From)
+	}
+}
+
+// promotionsOf returns the items of a rollout whose image comes from another repository.
 func promotionsOf(r *catalogv1.Rollout) (out []Promotion) {
 	for _, item := range r.GetItems() {
 		if item.GetSourceRepository() != "" && item.GetSourceRepository() != item.GetRepository() {

@@ -107,6 +107,7 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(projected):
 		return nil
 	case newest.GetRollout() == "", recovery.IsCandidate(newest):
+		// The release is a staged push, or one of several images among which a person must choose after a restore.
 		return sentence.New("wait-promotion", "waits for a promotion; its content is here")
 	default:
 		return sentence.New("wait-wave", "waits for a wave of rollout %s; its content is here", newest.GetRollout())
@@ -120,13 +121,17 @@ func HeldReason(record, projected *catalogv1.Record) *sentence.Sentence {
 // back, the result is that of WithdrawnBy, and isRollback is true.
 func RolloutOf(record *catalogv1.Record, group, observed string) (rollout string, isRollback bool) {
 	release := ReleaseFor(record, group)
-	isFromRollout := release.GetTarget() != nil && release.GetRollout() != ""
-	if isFromRollout && release.GetTarget().GetDigest() != observed {
+	if isImageOfRollout(release) && release.GetTarget().GetDigest() != observed {
 		return release.GetRollout(), false
 	}
 
 	rollout = WithdrawnBy(record, group, observed)
 	return rollout, rollout != ""
+}
+
+// isImageOfRollout reports whether a release has an image, and belongs to a rollout. release may be nil.
+func isImageOfRollout(release *catalogv1.Release) bool {
+	return release.GetTarget() != nil && release.GetRollout() != ""
 }
 
 // ChangedBy returns the ID of the rollout that made the last change of a record, or "" if no rollout made it.
@@ -135,9 +140,12 @@ func ChangedBy(rec *catalogv1.Record) string { return catalog.RolloutOfPublisher
 // WithdrawnBy returns the ID of the newest rollout that has withdrawn the image observed from a group: its release
 // has that image, but no longer lists the group. It returns "" if there is no such rollout.
 func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
+	if observed == "" {
+		return ""
+	}
+
 	for _, r := range slices.Backward(releasesNewerThanApplied(record, group)) {
-		hasObservedImage := observed != "" && r.GetTarget().GetDigest() == observed
-		if r.GetRollout() != "" && hasObservedImage && !slices.Contains(r.GetGroups(), group) {
+		if r.GetRollout() != "" && r.GetTarget().GetDigest() == observed {
 			return r.GetRollout()
 		}
 	}
@@ -148,26 +156,18 @@ func WithdrawnBy(record *catalogv1.Record, group, observed string) string {
 // group then has the release of the later rollout.
 func IsTakenOver(rec *catalogv1.Record, rollout, group string) bool {
 	groupRelease := ReleaseFor(rec, group)
-	if groupRelease.GetTarget() == nil || groupRelease.GetRollout() == "" {
+	if !isImageOfRollout(groupRelease) {
 		return false
 	}
 
-	// The releases are ordered from oldest to newest. The group's release is the later one if the loop reaches
-	// the release of the given rollout first.
-	for _, r := range rec.GetReleases() {
-		if r == groupRelease {
-			return false
-		}
-		if r.GetRollout() == rollout {
-			return true
-		}
-	}
-	return false
+	releases := rec.GetReleases()
+	olderReleases := releases[:slices.Index(releases, groupRelease)]
+	return slices.ContainsFunc(olderReleases, func(r *catalogv1.Release) bool { return r.GetRollout() == rollout })
 }
 
 // releasesNewerThanApplied returns the releases that are newer than the one that applies to a group, or all
-// releases if none applies. Only these can have been withdrawn from the group. Older releases were replaced,
-// for example by a push.
+// releases if none applies. So none of them lists the group, and only these can have been withdrawn from it. Older
+// releases were replaced, for example by a push.
 func releasesNewerThanApplied(record *catalogv1.Record, group string) []*catalogv1.Release {
 	for i, r := range slices.Backward(record.GetReleases()) {
 		if slices.Contains(r.GetGroups(), group) {
@@ -181,7 +181,7 @@ func releasesNewerThanApplied(record *catalogv1.Record, group string) []*catalog
 // record has such a release, and neither that release nor any newer one lists the group.
 func IsWithdrawn(rec *catalogv1.Record, rollout, group string) bool {
 	return slices.ContainsFunc(releasesNewerThanApplied(rec, group), func(r *catalogv1.Release) bool {
-		return r.GetRollout() == rollout && r.GetTarget() != nil && !slices.Contains(r.GetGroups(), group)
+		return r.GetRollout() == rollout && r.GetTarget() != nil
 	})
 }
 
@@ -215,7 +215,7 @@ func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
 	upcoming := map[string]bool{}
 	for _, r := range slices.Backward(record.GetReleases()) {
 		upcoming[r.GetTarget().GetDigest()] = true
-		if r.GetRollout() != "" && r.GetTarget() != nil {
+		if isImageOfRollout(r) {
 			break
 		}
 	}

@@ -60,6 +60,7 @@ func (v *View) takeovers() []catalog.Takeover {
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
 
+	// The catalog replaces the table whenever it changes, so the same pointer means the same takeovers.
 	if table != v.shadow.table {
 		v.shadow.table = table
 		v.shadow.takeovers = slices.DeleteFunc(catalog.Takeovers(table), func(t catalog.Takeover) bool {
@@ -137,6 +138,6 @@ func (v *View) TakeoverIDs() string {
 	return strings.Join(ids, " ")
 }
 
-// MovesTags reports whether this site moves the tags of a repository. That is false only below headquarters,
-// for a repository that the site merely watches in shadow mode.
+// MovesTags reports whether this site moves the tags of a repository. A site of headquarters always counts as doing
+// so. Any other site does unless it merely watches the repository in shadow mode.
 func (v *View) MovesTags(repo string) bool { return v.config.Headquarters() || !v.Shadows(repo) }

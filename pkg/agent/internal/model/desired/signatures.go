@@ -26,6 +26,9 @@ func Signatures(snap *catalog.Snapshot, repo string, manifests ...string) (found
 //
 // It searches only the held images of a repository, which are protected by hold tags: those of rollouts, staged
 // pushes, pins and deleted tags. children must return the digests of the manifests that an index lists.
+//
+// The parts of all these images are cached for the repository and the snapshot. children is called only if they are
+// not in the cache.
 func (v *View) ImagesContaining(snap *catalog.Snapshot, repo, digest string, children func(string) []string) []string {
 	imagesByPart := v.imagesByPart.get(snap, repo, func(snap *catalog.Snapshot, repo string) map[string][]string {
 		return indexByPart(snap, repo, children)
@@ -37,21 +40,14 @@ func (v *View) ImagesContaining(snap *catalog.Snapshot, repo, digest string, chi
 func indexByPart(snap *catalog.Snapshot, repo string, children func(string) []string) map[string][]string {
 	images := map[string][]string{}
 	for rec := range snap.Repository(repo) {
-		if !HoldsContent(rec) && !catalog.Tombstone(rec) {
+		isHeld := HoldsContent(rec) || catalog.Tombstone(rec)
+		if !isHeld {
 			continue
 		}
 
 		for _, t := range catalog.Images(rec) {
-			var parts []string
 			image := t.Descriptor.GetDigest()
-			if IsIndex(t.Descriptor) {
-				parts = children(image)
-			}
-			for _, r := range t.Referrers {
-				parts = append(parts, r.GetDigest())
-			}
-
-			for _, part := range parts {
+			for _, part := range partsOf(t, children) {
 				if !slices.Contains(images[part], image) {
 					images[part] = append(images[part], image)
 				}
@@ -59,4 +55,15 @@ func indexByPart(snap *catalog.Snapshot, repo string, children func(string) []st
 		}
 	}
 	return images
+}
+
+// partsOf returns the digests of the entries of an image's index, if it has one, and of its referrers.
+func partsOf(t catalog.Target, children func(string) []string) (parts []string) {
+	if IsIndex(t.Descriptor) {
+		parts = children(t.Descriptor.GetDigest())
+	}
+	for _, r := range t.Referrers {
+		parts = append(parts, r.GetDigest())
+	}
+	return parts
 }
