@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -78,8 +80,8 @@ func (v *View) Storage(site string) string {
 		return storageID(v.config.Site, ownName)
 	}
 	if name == ownName {
-		// Either both have no name, or the member announces this site's name although a probe has shown that
-		// it has another storage. So ignore the name.
+		// The member does not share this site's storage, so it must not get this site's identifier. It can have
+		// the same name nevertheless, because a probe takes precedence over the names.
 		const noName = ""
 		return storageID(site, noName)
 	}
@@ -122,7 +124,8 @@ func (v *View) SharesDifferently() bool {
 
 	for _, m := range v.Catalog().Members() {
 		sameStorage := StorageWord(m.GetShared()) == StorageWord(own)
-		if m.GetSite() != v.config.Site && sameStorage && m.GetShared() != own {
+		otherLayout := m.GetShared() != own
+		if m.GetSite() != v.config.Site && sameStorage && otherLayout {
 			return true
 		}
 	}
@@ -161,14 +164,18 @@ func StorageWord(name string) string {
 // OtherRegistries returns the members that have a registry which does not share this site's storage.
 func (v *View) OtherRegistries() (sites []string) {
 	for _, m := range v.Catalog().Members() {
-		// The incarnation is the ID of a member's data directory, so it is empty if the member has never run.
-		// A witness has the registry type "none".
-		hasRegistry := m.GetIncarnation() != "" && m.GetRegistryType() != "none"
-		if hasRegistry && v.Storage(m.GetSite()) != v.Storage(v.config.Site) {
+		if hasKnownRegistry(m) && v.Storage(m.GetSite()) != v.Storage(v.config.Site) {
 			sites = append(sites, m.GetSite())
 		}
 	}
 	return sites
+}
+
+// hasKnownRegistry reports whether a member is known to have a registry.
+func hasKnownRegistry(m *catalogv1.Member) bool {
+	hasRun := m.GetIncarnation() != "" // The incarnation is the ID of the member's data directory.
+	isWitness := m.GetRegistryType() == "none"
+	return hasRun && !isWitness
 }
 
 // Registries returns the distinct registries of this group. Each element lists the members that use one
@@ -177,17 +184,17 @@ func (v *View) OtherRegistries() (sites []string) {
 func (v *View) Registries() (registries [][]string) {
 	index := map[string]int{} // maps a storage to its position in registries
 	for _, m := range v.Catalog().Members() {
-		// Without an incarnation, the member has never run.
-		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
+		if !hasKnownRegistry(m) {
 			continue
 		}
 
 		storage := v.Storage(m.GetSite())
-		if _, known := index[storage]; !known {
+		if i, known := index[storage]; known {
+			registries[i] = append(registries[i], m.GetSite())
+		} else {
 			index[storage] = len(registries)
-			registries = append(registries, nil)
+			registries = append(registries, []string{m.GetSite()})
 		}
-		registries[index[storage]] = append(registries[index[storage]], m.GetSite())
 	}
 	return registries
 }

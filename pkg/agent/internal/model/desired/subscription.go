@@ -72,40 +72,54 @@ func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool {
 // A check is expensive, so a recent result for an earlier snapshot may be reused. A caller that applies the
 // change must not rely on an old "no loss", and sets confirmNoLoss. That result is then checked again for snap.
 func (v *View) checkLoss(snap *catalog.Snapshot, confirmNoLoss bool) *Loss {
-	wanted := v.wantedSettings(snap)
-	active := snap.Settings().GetSubscribe()
-	wantedSubscription := wanted.GetSubscribe()
-	if v.config.Headquarters() || active == nil {
-		return nil
-	}
-
-	isUnchanged := active.GetKeep() == wantedSubscription.GetKeep() && proto.Equal(active.GetTags(), wantedSubscription.GetTags())
-	if isUnchanged {
-		return nil
-	}
-	isApproved := snap.GroupConfigs().GetAllowRemovals() && groupconfig.ChangedByHeadquarters(wanted, snap.Settings())
-	if isApproved {
+	if !v.hasUnapprovedChange(snap) {
 		return nil
 	}
 
 	last := &v.lossCheck
 	last.mu.Lock()
 	defer last.mu.Unlock()
-	if last.snap == snap {
-		return last.loss
-	}
-
-	hasSameSettings := last.snap != nil &&
-		last.snap.Settings() == snap.Settings() &&
-		last.snap.GroupConfigs() == snap.GroupConfigs()
-	isFresh := hasSameSettings && time.Since(last.checkedAt) < lossCheckInterval
-	needsConfirmation := confirmNoLoss && last.loss == nil
-	if !isFresh || needsConfirmation {
+	if !last.isReusable(snap, confirmNoLoss) {
 		last.snap = snap
 		last.checkedAt = time.Now()
 		last.loss = v.wantedKeepChange(snap).loss(snap)
 	}
 	return last.loss
+}
+
+// hasUnapprovedChange reports whether the wanted values of subscribe.keep and subscribe.tags differ from the active
+// ones, and headquarters has not approved that in advance.
+func (v *View) hasUnapprovedChange(snap *catalog.Snapshot) bool {
+	active := snap.Settings().GetSubscribe()
+	if v.config.Headquarters() || active == nil {
+		return false
+	}
+
+	wantedSettings := v.wantedSettings(snap)
+	wanted := wantedSettings.GetSubscribe()
+	if active.GetKeep() == wanted.GetKeep() && proto.Equal(active.GetTags(), wanted.GetTags()) {
+		return false
+	}
+
+	isApproved := snap.GroupConfigs().GetAllowRemovals() && groupconfig.ChangedByHeadquarters(wantedSettings, snap.Settings())
+	return !isApproved
+}
+
+// isReusable reports whether the last result may serve as the result for snap. c.mu must be held.
+func (c *lossCheck) isReusable(snap *catalog.Snapshot, confirmNoLoss bool) bool {
+	if c.snap == snap {
+		return true
+	}
+	if c.snap == nil {
+		return false // Nothing has been checked yet.
+	}
+	if confirmNoLoss && c.loss == nil {
+		return false
+	}
+
+	// The catalog replaces settings when they change, so equal pointers mean equal settings.
+	hasSameSettings := c.snap.Settings() == snap.Settings() && c.snap.GroupConfigs() == snap.GroupConfigs()
+	return hasSameSettings && time.Since(c.checkedAt) < lossCheckInterval
 }
 
 // wantedSettings returns the settings that the group should have according to this site's configuration and
@@ -160,36 +174,18 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 			continue
 		}
 
-		// Collect the tags that the group serves now. Releases yields the ordinary tags, without signatures
-		// and pins. ShownBy is empty if the group should not have the tag.
-		var served []*catalogv1.Record
-		for record := range snap.Releases(repo) {
-			if catalog.ShownBy(record, c.group) != "" && c.before.Has(catalog.RefOf(record)) {
-				served = append(served, record)
-			}
-		}
-		if len(served) == 0 {
+		served, removed := c.countServedTags(snap, repo)
+		if served == 0 {
 			continue
 		}
-
-		for _, live := range c.before.Tags(repo).Live() {
-			ref := catalog.Ref{Repository: repo, Tag: live.Name}
-			if c.removes(ref) {
-				return &Loss{Group: c.group, Central: c.byHeadquarters, Live: ref}
-			}
+		if live, isRemoved := c.removedLiveRelease(repo); isRemoved {
+			return &Loss{Group: c.group, Central: c.byHeadquarters, Live: live}
 		}
 
-		removed := 0
-		for _, record := range served {
-			if !c.after.Has(catalog.RefOf(record)) {
-				removed++
-			}
-		}
 		servedRepositories++
-		servedTags += len(served)
+		servedTags += served
 		removedTags += removed
-
-		if removed == len(served) {
+		if removed == served {
 			emptied = append(emptied, repo)
 			if len(emptied) == emptiedRepositoriesLimit {
 				return &Loss{Group: c.group, Central: c.byHeadquarters, Emptied: emptied}
@@ -209,6 +205,36 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 		return &Loss{Group: c.group, Central: true, Tags: removedTags}
 	}
 	return nil
+}
+
+// countServedTags returns how many tags of a repository the group serves before the change, and how many of those
+// the change removes. Signatures and pins do not count.
+func (c keepChange) countServedTags(snap *catalog.Snapshot, repo string) (served, removed int) {
+	for record := range snap.Releases(repo) {
+		ref := catalog.RefOf(record)
+		hasImageForGroup := catalog.ShownBy(record, c.group) != ""
+		if !hasImageForGroup || !c.before.Has(ref) {
+			continue
+		}
+
+		served++
+		if !c.after.Has(ref) {
+			removed++
+		}
+	}
+	return served, removed
+}
+
+// removedLiveRelease returns the tag of a live release that the change removes from a repository, if there is one.
+// A live release is the image of a channel tag such as "live", or the last promoted version.
+func (c keepChange) removedLiveRelease(repo string) (_ catalog.Ref, isRemoved bool) {
+	for _, live := range c.before.Tags(repo).Live() {
+		ref := catalog.Ref{Repository: repo, Tag: live.Name}
+		if c.removes(ref) {
+			return ref, true
+		}
+	}
+	return catalog.Ref{}, false
 }
 
 // removes reports whether the group keeps a ref before the change, but not after it.

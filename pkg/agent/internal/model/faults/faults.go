@@ -94,5 +94,6 @@ func First(faults []string, n int) []string {
 	if len(faults) <= n {
 		return faults
 	}
-	return append(faults[:n-1:n-1], fmt.Sprintf("%d more faults are not shown", len(faults)-n+1))
+	shown := slices.Clone(faults[:n-1])
+	return append(shown, fmt.Sprintf("%d more faults are not shown", len(faults)-len(shown)))
 }

@@ -56,46 +56,62 @@ func (f Fabric) checkDocumentPatterns(w *warnings, document *catalogv1.GroupConf
 	})
 }
 
-// unfollowedDocuments returns warnings about the groups in which a Group document does not take full effect: their
-// agents are too old, they lack a grant for a repository, or their own configuration overrides a value. Groups
+// unfollowedDocuments returns warnings about the groups in which a Group document does not take full effect. Groups
 // with the same reason share one warning.
 func (f Fabric) unfollowedDocuments(all *catalogv1.GroupConfigs) (out []string) {
-	groupsByText := map[string][]string{}
-	note := func(group, format string, args ...any) {
-		text := fmt.Sprintf(format, args...)
-		groupsByText[text] = append(groupsByText[text], group)
-	}
-
-	// The catalog lists only the groups below headquarters, so add headquarters itself. Own has the values
-	// that a group's own configuration sets. It is nil if the group is too old to obey Group documents.
-	headquarters := &catalogv1.Group{Path: f.groups[0].Path, Own: groupconfig.Own(f.snap.Settings())}
+	// The catalog lists only the groups below headquarters, so add headquarters itself.
+	headquarters := &catalogv1.Group{Path: f.headquarters(), Own: groupconfig.Own(f.snap.Settings())}
+	groupsByReason := map[string][]string{}
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{headquarters}, f.snap.Groups()) {
-		path := g.GetPath()
-		granted := catalog.Granted(f.snap.Access(), g.GetPath())
-		for name, values := range groupconfig.Selecting(all, path) {
-			if g.GetOwn() == nil {
-				note(path, "Group %s: these groups ignore it until all of their agents are upgraded", name)
-			}
-			for _, p := range values.GetRepositories().GetPatterns() {
-				overlaps := func(grantedPattern string) bool { return pattern.Overlap(p, grantedPattern) }
-				if granted != nil && !slices.ContainsFunc(granted.GetRepositories(), overlaps) {
-					note(path, "Group %s: no grant lets these groups read %s, so they do not get it", name, p)
-				}
-			}
-		}
-
-		for _, v := range groupconfig.Values(g.GetOwn(), all, path) {
-			// The group's own configuration sets a key that a document also sets, so the document's value is
-			// overridden.
-			if v.Own && v.Document != "" {
-				note(path, "Group %s: these groups override %s in their own configuration", v.Document, v.Key)
-			}
+		for _, reason := range f.whyUnfollowed(all, g) {
+			groupsByReason[reason] = append(groupsByReason[reason], g.GetPath())
 		}
 	}
 
-	texts := slices.Sorted(maps.Keys(groupsByText))
-	for _, text := range texts[:min(len(texts), maxWarnings)] {
-		out = append(out, text+": "+phrase.List(groupsByText[text], maxNamesInWarning))
+	reasons := slices.Sorted(maps.Keys(groupsByReason))
+	for _, reason := range reasons[:min(len(reasons), maxWarnings)] {
+		out = append(out, reason+": "+phrase.List(groupsByReason[reason], maxNamesInWarning))
 	}
 	return out
+}
+
+// whyUnfollowed returns the reasons why Group documents do not take full effect in one group: its agents are too
+// old, it lacks a grant for a repository, or its own configuration overrides a value.
+func (f Fabric) whyUnfollowed(all *catalogv1.GroupConfigs, g *catalogv1.Group) (reasons []string) {
+	// Only agents that obey Group documents report the values of their own configuration.
+	ownConfig := g.GetOwn()
+	isTooOld := ownConfig == nil
+
+	for name, values := range groupconfig.Selecting(all, g.GetPath()) {
+		if isTooOld {
+			reasons = append(reasons, fmt.Sprintf("Group %s: these groups ignore it until all of their agents are upgraded", name))
+		}
+		for _, p := range f.ungrantedPatterns(g.GetPath(), values.GetRepositories().GetPatterns()) {
+			reasons = append(reasons, fmt.Sprintf("Group %s: no grant lets these groups read %s, so they do not get it", name, p))
+		}
+	}
+
+	for _, v := range groupconfig.Values(ownConfig, all, g.GetPath()) {
+		overridesDocument := v.Own && v.Document != ""
+		if overridesDocument {
+			reasons = append(reasons, fmt.Sprintf("Group %s: these groups override %s in their own configuration", v.Document, v.Key))
+		}
+	}
+	return reasons
+}
+
+// ungrantedPatterns returns the patterns of which a group may read no repository at all.
+func (f Fabric) ungrantedPatterns(group string, patterns []string) (ungranted []string) {
+	granted := catalog.Granted(f.snap.Access(), group)
+	if granted == nil {
+		return nil // No grant limits the group.
+	}
+
+	for _, p := range patterns {
+		overlaps := func(grantedPattern string) bool { return pattern.Overlap(p, grantedPattern) }
+		if !slices.ContainsFunc(granted.GetRepositories(), overlaps) {
+			ungranted = append(ungranted, p)
+		}
+	}
+	return ungranted
 }

@@ -51,39 +51,47 @@ func (k *Known) Policies() *Policies {
 // All returns the faults of this site's configuration. At headquarters, it also returns the faults of the
 // policies, the access table and the plans in the catalog.
 func (k *Known) All() (out []Fault) {
-	add := func(fileKind, fix string, texts []string) {
-		for _, text := range First(texts, maxListedFaults) {
-			out = append(out, Fault{FileKind: fileKind, Text: text, Fix: fix})
-		}
-	}
-
 	// k.Policies locks k.mu itself, so it must be called before the lock below is taken.
 	if k.Config.Headquarters() {
-		add("policies", "correct the file, and run fanoutctl apply -f FILE; until then pushes and promotions that the "+
-			"policy was meant to stop have to wait", k.Policies().Faults())
+		out = appendFaults(out, "policies",
+			"correct the file, and run fanoutctl apply -f FILE; until then pushes and promotions that the "+
+				"policy was meant to stop have to wait", k.Policies().Faults())
 	}
 
 	k.mu.Lock()
 	defer k.mu.Unlock()
-
 	if k.Config.Headquarters() {
-		snap := k.Catalog()
-		if table := snap.Access(); table != k.access {
-			k.access = table
-			k.accessFaults = Patterns(table, k.Config.Group)
-			if k.Config.TLS.Enabled() { // without TLS there are no users
-				k.accessFaults = append(k.accessFaults, GrantsOnly(table)...)
-			}
-		}
-		if plans := snap.Plans(); !slices.Equal(plans, k.plans) {
-			k.plans = plans
-			k.planFaults = Plans(plans)
-		}
+		k.refreshLocked(k.Catalog())
+		out = appendFaults(out, "access", "correct the file, and run fanoutctl apply -f FILE", k.accessFaults)
+		out = appendFaults(out, "plans",
+			"correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.planFaults)
+	}
+	return appendFaults(out, "configuration",
+		"correct the file, check it with fanoutd --check, and restart the agent", k.configFaults)
+}
 
-		add("access", "correct the file, and run fanoutctl apply -f FILE", k.accessFaults)
-		add("plans", "correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.planFaults)
+// refreshLocked searches the access table and the plans for faults again, if they have changed. The catalog
+// replaces both instead of modifying them, so it is enough to compare pointers. The caller must hold k.mu.
+func (k *Known) refreshLocked(snap *catalog.Snapshot) {
+	if table := snap.Access(); table != k.access {
+		k.access = table
+		k.accessFaults = Patterns(table, k.Config.Group)
+		if k.Config.TLS.Enabled() { // Without TLS there are no users, so no roles are missing.
+			k.accessFaults = append(k.accessFaults, GrantsOnly(table)...)
+		}
 	}
 
-	add("configuration", "correct the file, check it with fanoutd --check, and restart the agent", k.configFaults)
-	return out
+	if plans := snap.Plans(); !slices.Equal(plans, k.plans) {
+		k.plans = plans
+		k.planFaults = Plans(plans)
+	}
+}
+
+// appendFaults appends a Fault for each of the first few texts, which are about one kind of file and have the same
+// fix.
+func appendFaults(list []Fault, fileKind, fix string, texts []string) []Fault {
+	for _, text := range First(texts, maxListedFaults) {
+		list = append(list, Fault{FileKind: fileKind, Text: text, Fix: fix})
+	}
+	return list
 }

@@ -28,7 +28,7 @@ func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string 
 		switch {
 		case site.GetRegistryType() != embeddedRegistry:
 			found.add(site, "onDemand: only embedded registries can fetch on demand, so these sites do not")
-		case site.GetVersion() == "":
+		case !hasReported(site):
 			found.add(site, "onDemand: these sites have not reported, and ignore it if their agents are too old")
 		case hasOldAgent[site.GetGroup()], hasOldAgent[grouppath.Parent(site.GetGroup())]:
 			found.add(site, "onDemand: these sites need an upgrade of the agents in their group and in its parent")
@@ -38,10 +38,9 @@ func OnDemand(all *catalogv1.GroupConfigs, sites []*treev1.SiteHealth) []string 
 }
 
 // isTooOldForOnDemand reports whether the agent of a site is known not to support fetching on demand. An agent
-// that supports it always includes Pull.OnDemand in its report. A site without a version has not reported yet,
-// so nothing is known about it.
+// that supports it always includes Pull.OnDemand in its report.
 func isTooOldForOnDemand(site *treev1.SiteHealth) bool {
-	if site.GetVersion() == "" {
+	if !hasReported(site) {
 		return false
 	}
 	return site.GetPull() == nil || site.Pull.OnDemand == nil

@@ -66,58 +66,59 @@ func OfPolicies(list []*catalogv1.Policy) *Policies {
 	return ps
 }
 
-// addHiddenFault adds a fault if earlier policies hide patterns of the policy at index. A pattern is hidden if earlier
-// policies match all of its repositories. patterns are the valid patterns of the policy, and earlier has the
-// patterns of the policies before it.
+// addHiddenFault adds a fault if earlier policies hide patterns of the policy at index. patterns are the valid
+// patterns of the policy, and earlier has the patterns of the policies before it.
 //
 // It is a fault if all patterns are hidden, or if a pattern is hidden by a policy that is less strict. An earlier
 // policy that only makes an exception for some repositories of a pattern is not a fault.
 func (ps *Policies) addHiddenFault(index int, patterns []string, earlier *pattern.List) {
 	policy := ps.list[index]
 	isLessStrict := func(other int) bool { return isStricter(policy, ps.list[other]) }
+	hidden, areAllHidden := findHidden(patterns, earlier)
 
-	// Collect two lists of patterns, each with the indexes of the policies that hide them:
-	//
-	//   - hidden and hiddenBy: all hidden patterns.
-	//   - weakened and weakenedBy: only the patterns that a less strict policy hides.
-	var hidden, weakened []string
-	var hiddenBy, weakenedBy []int
-	allHidden := true
-	for _, text := range patterns {
-		for _, alternative := range pattern.Alternatives(text) {
-			hidingPolicies := earlier.Hiders(alternative)
-			allHidden = allHidden && hidingPolicies != nil
-			if hidingPolicies != nil {
-				hidden = append(hidden, alternative)
-				hiddenBy = append(hiddenBy, hidingPolicies...)
-			}
-			if slices.ContainsFunc(hidingPolicies, isLessStrict) {
-				weakened = append(weakened, alternative)
-				weakenedBy = append(weakenedBy, hidingPolicies...)
-			}
+	var faultyPatterns []string
+	var hiders []int
+	for _, h := range hidden {
+		if areAllHidden || slices.ContainsFunc(h.hiders, isLessStrict) {
+			faultyPatterns = append(faultyPatterns, h.text)
+			hiders = append(hiders, h.hiders...)
 		}
 	}
-
-	// If the policy still applies to some repositories, only the weakened patterns are a fault.
-	if !allHidden {
-		hidden = weakened
-		hiddenBy = weakenedBy
-	}
-
-	if len(hidden) == 0 {
+	if len(faultyPatterns) == 0 {
 		return
 	}
 
-	hidersText, firstHider := ps.describeHiders(hiddenBy)
-
+	hidersText, firstHider := ps.describeHiders(hiders)
 	ps.faults = append(ps.faults, policyFault{
 		policyIndex:      index,
-		intendedPatterns: hidden,
+		intendedPatterns: faultyPatterns,
 		hidden:           true,
 		text: fmt.Sprintf(
 			"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(hidden), hidersText, firstHider),
+				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(faultyPatterns), hidersText, firstHider),
 	})
+}
+
+// hiddenPattern is a pattern whose repositories are all matched by earlier policies.
+type hiddenPattern struct {
+	text   string
+	hiders []int // the indexes of those policies
+}
+
+// findHidden returns the patterns that the earlier ones hide, and reports whether that is all of them. Each
+// alternative counts as a pattern of its own, so "a/{b,c}" is checked as "a/b" and "a/c".
+func findHidden(patterns []string, earlier *pattern.List) (hidden []hiddenPattern, areAllHidden bool) {
+	areAllHidden = true
+	for _, text := range patterns {
+		for _, alternative := range pattern.Alternatives(text) {
+			if hiders := earlier.Hiders(alternative); hiders != nil {
+				hidden = append(hidden, hiddenPattern{text: alternative, hiders: hiders})
+			} else {
+				areAllHidden = false
+			}
+		}
+	}
+	return hidden, areAllHidden
 }
 
 // describeHiders returns a phrase about the policies that hide a pattern, and the name of the first of them.
@@ -188,11 +189,14 @@ func (ps *Policies) Faults() (out []string) {
 // Faults that other policies had before do not count, so that they can be corrected one at a time. If applied
 // is empty, no fault counts.
 func (ps *Policies) CausedBy(applied []*catalogv1.Policy, before *Policies) (out []string) {
+	if len(applied) == 0 {
+		return nil
+	}
+
 	for _, f := range ps.faults {
 		policy := ps.list[f.policyIndex]
-		existedBefore := before.hasFault(policy.GetName(), f)
-		isCausedByChange := len(applied) > 0 && !existedBefore
-		if isCausedByChange || slices.Contains(applied, policy) {
+		isNew := !before.hasFault(policy.GetName(), f)
+		if isNew || slices.Contains(applied, policy) {
 			out = append(out, f.text)
 		}
 	}
@@ -236,21 +240,28 @@ func (ps *Policies) blockingFault(repository string, restrictsMore func(p, other
 			continue
 		}
 
-		var effectivePolicy *catalogv1.Policy
-		effectiveIndex := slices.IndexFunc(ps.list, func(p *catalogv1.Policy) bool {
-			return catalog.MatchPatterns(p.GetRepositories(), nil /* exclude */, repository)
-		})
-		if effectiveIndex >= 0 {
-			effectivePolicy = ps.list[effectiveIndex]
-		}
+		effective, effectiveIndex := ps.effectiveFor(repository)
 
 		// An effective policy that comes before the policy with the invalid pattern would still win once that
 		// pattern is corrected. So it is an intended exception, and the repository need not wait. A hidden
 		// pattern has no such exception, because the earlier policy is what causes its fault.
-		isException := !f.hidden && effectiveIndex >= 0 && effectiveIndex < f.policyIndex
-		if !isException && restrictsMore(ps.list[f.policyIndex], effectivePolicy) {
+		if !f.hidden && effectiveIndex < f.policyIndex {
+			continue
+		}
+		if restrictsMore(ps.list[f.policyIndex], effective) {
 			return f.text
 		}
 	}
 	return ""
+}
+
+// effectiveFor returns the policy that applies to a repository now, and its index. If none applies, it returns nil
+// and the length of the list.
+func (ps *Policies) effectiveFor(repository string) (_ *catalogv1.Policy, index int) {
+	for i, p := range ps.list {
+		if catalog.MatchPatterns(p.GetRepositories(), nil /* exclude */, repository) {
+			return p, i
+		}
+	}
+	return nil, len(ps.list)
 }

@@ -18,8 +18,7 @@ import (
 // Two keys of a Group document make pulls require a login. pull.login lists patterns of repositories. pull.private
 // covers every project that is not public in headquarters' Harbor. A repository that needs a login is called closed.
 //
-// The warnings use the sites' last reports. A site without a version has not reported yet. A site that has a version,
-// but no field Pull, is too old to know these keys.
+// The warnings use the sites' last reports.
 
 // embeddedRegistry is the registry type of a site whose registry runs inside the agent.
 const embeddedRegistry = "embedded"
@@ -47,7 +46,7 @@ func (s siteWarnings) list() (out []string) {
 func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 	configs := f.snap.GroupConfigs()
 	table := pull.TableOf(f.snap.Access())
-	headquarters := f.groups[0].Path
+	headquarters := f.headquarters()
 
 	found := siteWarnings{}
 	hasHarbor := false // whether headquarters has a Harbor
@@ -65,9 +64,9 @@ func (f Fabric) PullRules(sites []*treev1.SiteHealth) []string {
 		switch {
 		case registryType != embeddedRegistry && registryType != registry.TypeHarbor:
 			found.add(site, "pull: fanout can't require a login at the registries of these sites, so do that in each registry")
-		case site.GetVersion() == "":
+		case !hasReported(site):
 			found.add(site, "pull: these sites have not reported, and stay open if their agents are too old")
-		case site.GetPull() == nil:
+		case isTooOldForLogins(site):
 			found.add(site, "pull: these sites are too old to require a login, and stay open until they are upgraded")
 		case isHarborBelow && !site.GetPull().GetMayMakePrivate():
 			found.add(site, "pull: these sites have not reported the right to make projects private, so public ones stay public; "+
@@ -117,7 +116,7 @@ func (f Fabric) NewLogins(before *catalog.Snapshot, sites []*treev1.SiteHealth) 
 	closedByChange := map[string][]string{}
 	for _, site := range sites {
 		isEmbedded := site.GetRegistryType() == embeddedRegistry
-		isHarborBelow := site.GetRegistryType() == registry.TypeHarbor && site.GetGroup() != f.groups[0].Path
+		isHarborBelow := site.GetRegistryType() == registry.TypeHarbor && site.GetGroup() != f.headquarters()
 		if !isEmbedded && !isHarborBelow {
 			continue
 		}
@@ -167,39 +166,59 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 
 	found := siteWarnings{}
 	for _, site := range sites {
-		wasValid := pull.ValidAt(before, site.GetGroup())
-		isValid := pull.ValidAt(after, site.GetGroup())
-		isHarbor := site.GetRegistryType() == registry.TypeHarbor
-		atHeadquarters := site.GetGroup() == f.groups[0].Path
-		needsRobot := isHarbor && isValid
-		// Headquarters' Harbor may have a robot of this name even if the account is not valid there.
-		isHeadquartersHarbor := isHarbor && atHeadquarters
-		mayHaveRobot := needsRobot || isHeadquartersHarbor
-		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
-		revoked := before != nil && after == nil
-		tooOld := site.GetRegistryType() == embeddedRegistry && site.GetVersion() != "" && site.GetPull() == nil
-
-		// Each site gets only the first warning that applies.
-		switch {
-		case needsRobot && len(after.GetSecrets()) > 1: // An account has two secrets during a rotation.
-			found.add(site, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
-				"do that when the clusters of these sites change their pull secret")
-		case losesSecret && mayHaveRobot:
-			found.add(site, "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
-				"'fanoutctl status' says which of these sites need that")
-		case needsRobot:
-			found.add(site, "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites")
-		case isHeadquartersHarbor && revoked:
-			found.add(site, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; "+
-				"'fanoutctl harbor setup' does that if --pull-account has named it before")
-		case isHarbor && wasValid && !isValid:
-			found.add(site, "a robot of this name keeps working in Harbor until you run 'fanoutctl harbor setup' at these sites")
-		case isValid && tooOld:
-			found.add(site, "these sites are too old for pull accounts")
+		switch site.GetRegistryType() {
+		case registry.TypeHarbor:
+			if text := f.robotWarning(before, after, site.GetGroup()); text != "" {
+				found.add(site, "%s", text)
+			}
+		case embeddedRegistry:
+			if pull.ValidAt(after, site.GetGroup()) && isTooOldForLogins(site) {
+				found.add(site, "these sites are too old for pull accounts")
+			}
 		}
 	}
 	return append(w, found.list()...)
 }
+
+// robotWarning returns what the change of a pull account from before to after means for the robot in a Harbor of
+// the given group. It returns the first warning that applies, or "".
+func (f Fabric) robotWarning(before, after *catalogv1.PullAccount, group string) string {
+	needsRobot := pull.ValidAt(after, group)
+	isRotating := len(after.GetSecrets()) > 1 // An account has two secrets during a rotation.
+	if needsRobot && isRotating {
+		return "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; " +
+			"do that when the clusters of these sites change their pull secret"
+	}
+
+	// Headquarters' Harbor may have a robot of this name even if the account is not valid there.
+	atHeadquarters := group == f.headquarters()
+	losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
+	if losesSecret && (needsRobot || atHeadquarters) {
+		return "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; " +
+			"'fanoutctl status' says which of these sites need that"
+	}
+	if needsRobot {
+		return "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites"
+	}
+
+	// The account is not valid in this group now, but a robot may remain.
+	isRevoked := before != nil && after == nil
+	if isRevoked && atHeadquarters {
+		return "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; " +
+			"'fanoutctl harbor setup' does that if --pull-account has named it before"
+	}
+	if pull.ValidAt(before, group) {
+		return "a robot of this name keeps working in Harbor until you run 'fanoutctl harbor setup' at these sites"
+	}
+	return ""
+}
+
+// hasReported reports whether a site has sent a report. Every report has the version of the agent.
+func hasReported(h *treev1.SiteHealth) bool { return h.GetVersion() != "" }
+
+// isTooOldForLogins reports whether the agent of a site is known not to support logins for pulls. An agent that
+// supports them includes the field Pull in its report.
+func isTooOldForLogins(h *treev1.SiteHealth) bool { return hasReported(h) && h.GetPull() == nil }
 
 // hasRegistry reports whether a site is known to have a registry. A witness has none.
 func hasRegistry(h *treev1.SiteHealth) bool {

@@ -44,6 +44,9 @@ func FabricOf(snap *catalog.Snapshot, headquarters string) Fabric {
 	return Fabric{snap: snap, groups: groups}
 }
 
+// headquarters returns the path of the top group.
+func (f Fabric) headquarters() string { return f.groups[0].Path }
+
 // WithLabels replaces the labels of all groups with those in labels, which is indexed by the path of the group. It
 // modifies the groups of f in place, and returns f.
 func (f Fabric) WithLabels(labels map[string]map[string]string) Fabric {
@@ -68,6 +71,13 @@ func (w *warnings) checkPatterns(owner string, patterns []string, check func(alt
 				*w = append(*w, fmt.Sprintf("%s: %s %s%s", owner, alternative, text, pattern.RegexpHint(alternative)))
 			}
 		}
+	}
+}
+
+// addForKey adds a warning about one key of the setting owner, unless text is empty.
+func (w *warnings) addForKey(owner, key, text string) {
+	if text != "" && len(*w) < maxWarnings {
+		*w = append(*w, owner+": "+key+" "+text)
 	}
 }
 
@@ -97,7 +107,7 @@ func (f Fabric) groupPatternWarning(
 	groupPattern string, labels map[string]string, takenBy func(plan.Group) string,
 ) string {
 	// An invalid pattern is reported as a fault instead.
-	if pattern.Groups(f.groups[0].Path).Check(groupPattern) != nil {
+	if pattern.Groups(f.headquarters()).Check(groupPattern) != nil {
 		return ""
 	}
 
@@ -154,8 +164,7 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	var w warnings
 	for _, b := range all {
 		owner := "budget " + b.GetName()
-		limitsLink := len(b.GetLink()) > 0
-		limitsChildren := len(b.GetChildren()) > 0
+		limits := budgetLimits{link: len(b.GetLink()) > 0, children: len(b.GetChildren()) > 0}
 		takenBy := func(g plan.Group) string {
 			if first := budget.For(all, g.Path, g.Labels); first != b {
 				return "budget " + first.GetName()
@@ -165,16 +174,14 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 
 		w.checkPatterns(owner, patternsOrEverything(b.GetGroups()), func(groupPattern string) string {
 			noGroup := f.groupPatternWarning(groupPattern, b.GetMatchLabels(), takenBy)
-			noLink := f.unusedLimitWarning(all, b, groupPattern, limitsLink, limitsChildren)
+			noLink := f.unusedLimitWarning(all, b, groupPattern, limits)
 			return cmp.Or(noGroup, noLink)
 		})
 
-		// The check above passes if either limit has an effect. So check each limit alone, for all groups. The
-		// names of the two keys take the place of the patterns in these warnings.
-		if limitsLink && limitsChildren {
-			w.checkPatterns(owner, []string{"link", "children"}, func(key string) string {
-				return f.unusedLimitWarning(all, b, pattern.Everything, key == "link", key == "children")
-			})
+		// The check above passes if either limit has an effect. So also check each limit alone, for all groups.
+		if limits.link && limits.children {
+			w.addForKey(owner, "link", f.unusedLimitWarning(all, b, pattern.Everything, budgetLimits{link: true}))
+			w.addForKey(owner, "children", f.unusedLimitWarning(all, b, pattern.Everything, budgetLimits{children: true}))
 		}
 
 		w.checkTimezone(owner, b.GetTimezone())
@@ -182,15 +189,17 @@ func (f Fabric) Budgets(all []*catalogv1.Budget) []string {
 	return w
 }
 
-// unusedLimitWarning returns a warning if the budget b limits no link, and otherwise "". A group gets the first
-// budget in all that selects it. Only the groups that get b and match groupPattern are considered. If there are
-// none, the result is "".
-//
-// The booleans choose the limits of b to check. limitsLink is the key "link", for the link to a group's
-// parent. limitsChildren is the key "children", for the links to its children. If both are true, it is enough
-// that one has an effect.
+// budgetLimits selects among the two limits that a budget can have.
+type budgetLimits struct {
+	link     bool // the key "link", which limits the link to a group's parent
+	children bool // the key "children", which limits the links to its children
+}
+
+// unusedLimitWarning returns a warning if none of the selected limits of the budget b applies to any link, and
+// otherwise "". A group gets the first budget in all that selects it. Only the groups that get b and match
+// groupPattern are considered. If there are none, the result is "".
 func (f Fabric) unusedLimitWarning(
-	all []*catalogv1.Budget, b *catalogv1.Budget, groupPattern string, limitsLink, limitsChildren bool,
+	all []*catalogv1.Budget, b *catalogv1.Budget, groupPattern string, limits budgetLimits,
 ) (warning string) {
 	for i, g := range f.groups {
 		getsBudget := catalog.MatchPatterns([]string{groupPattern}, nil /* exclude */, g.Path) &&
@@ -199,20 +208,24 @@ func (f Fabric) unusedLimitWarning(
 			continue
 		}
 
-		hasParent := i > 0 // only headquarters has none
-		isChild := func(other plan.Group) bool { return path.Dir(other.Path) == g.Path }
-		switch {
-		case limitsLink && hasParent:
+		hasParent := i > 0 // The first group is headquarters.
+		if (limits.link && hasParent) || (limits.children && f.hasChildren(g.Path)) {
 			return ""
-		case limitsChildren && slices.ContainsFunc(f.groups, isChild):
-			return ""
-		case limitsChildren:
+		}
+
+		// No limit has an effect at this group. The warning stands unless a later group shows an effect.
+		if limits.children {
 			warning = "limits nothing now, because no group is below " + g.Path + "; the key link limits a group's own link"
-		case limitsLink:
+		} else if limits.link {
 			warning = "limits nothing, because headquarters has no parent; the key children limits its links"
 		}
 	}
 	return warning
+}
+
+// hasChildren reports whether any group is directly below the given one.
+func (f Fabric) hasChildren(group string) bool {
+	return slices.ContainsFunc(f.groups, func(other plan.Group) bool { return path.Dir(other.Path) == group })
 }
 
 // patternsOrEverything returns patterns, or the pattern for all groups if there are none. A budget or a wave has no
