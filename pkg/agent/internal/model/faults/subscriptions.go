@@ -23,27 +23,47 @@ const (
 // select no tag. Groups with the same mistake share one warning.
 func (f Fabric) Subscriptions() []string {
 	var w warnings
-
-	// Find the groups that subscribe to each pattern. The catalog has only the demand of a group, which also
-	// includes the patterns of the groups below. For example, if hq/gd and hq/gd/sz both demand "shop/**", only
-	// hq/gd/sz certainly subscribes. Parents are visited first, so each group replaces its parent in the list.
-	groupsByPattern := map[string][]string{}
-	for g := range f.snap.Groups() {
-		isSelfOrParent := func(other string) bool { return other == g.GetPath() || other == path.Dir(g.GetPath()) }
-		for _, s := range g.GetDemand().GetAnyOf() {
-			for _, p := range s.GetRepositories() {
-				others := slices.DeleteFunc(groupsByPattern[p], isSelfOrParent)
-				groupsByPattern[p] = append(others, g.GetPath())
-			}
-		}
-	}
-
-	for _, p := range slices.Sorted(maps.Keys(groupsByPattern)) {
-		owner := "subscribe.repositories of " + phrase.List(groupsByPattern[p], maxGroupsInWarning)
+	subscribers := f.subscribersByPattern()
+	for _, p := range slices.Sorted(maps.Keys(subscribers)) {
+		owner := "subscribe.repositories of " + phrase.List(subscribers[p], maxGroupsInWarning)
 		w.checkPatterns(owner, []string{p}, f.noRepositoryWarning)
 	}
 
-	// Groups with the same tag filter and the same demand select the same tags, so check only one of them.
+	checksLeft := maxCheckedTags
+	for _, groups := range f.groupsWithEqualFilters() {
+		// These groups select the same tags, so it is enough to check one of them.
+		first, _ := f.snap.Group(groups[0])
+		if len(w) < maxWarnings && f.selectsNoTag(first, &checksLeft) {
+			w = append(w, "subscribe.tags of "+phrase.List(groups, maxGroupsInWarning)+" selects no tag now")
+		}
+	}
+	return w
+}
+
+// subscribersByPattern maps each pattern of repositories to the groups that certainly subscribe to it.
+//
+// The catalog has only the demand of a group, which also includes the patterns of the groups below. So if hq/gd and
+// hq/gd/sz both demand "shop/**", only hq/gd/sz certainly subscribes.
+func (f Fabric) subscribersByPattern() map[string][]string {
+	subscribers := map[string][]string{}
+	for g := range f.snap.Groups() {
+		group := g.GetPath()
+		parent := path.Dir(group)
+		for _, s := range g.GetDemand().GetAnyOf() {
+			for _, p := range s.GetRepositories() {
+				// Parents are visited first, so a group replaces its parent in the list. It may also be listed
+				// itself already, if its demand has the pattern twice.
+				others := slices.DeleteFunc(subscribers[p], func(other string) bool { return other == parent || other == group })
+				subscribers[p] = append(others, group)
+			}
+		}
+	}
+	return subscribers
+}
+
+// groupsWithEqualFilters returns the groups that have a filter of tags, in sorted lists. The groups of one list
+// have the same filter and the same demand.
+func (f Fabric) groupsWithEqualFilters() [][]string {
 	groupsByFilter := map[string][]string{}
 	for g := range f.snap.Groups() {
 		if tags := g.GetKeepRule().GetTags(); tags != nil {
@@ -51,15 +71,7 @@ func (f Fabric) Subscriptions() []string {
 			groupsByFilter[key] = append(groupsByFilter[key], g.GetPath())
 		}
 	}
-
-	checksLeft := maxCheckedTags
-	for _, groups := range slices.SortedFunc(maps.Values(groupsByFilter), slices.Compare) {
-		first, _ := f.snap.Group(groups[0])
-		if len(w) < maxWarnings && f.selectsNoTag(first, &checksLeft) {
-			w = append(w, "subscribe.tags of "+phrase.List(groups, maxGroupsInWarning)+" selects no tag now")
-		}
-	}
-	return w
+	return slices.SortedFunc(maps.Values(groupsByFilter), slices.Compare)
 }
 
 // selectsNoTag reports whether the repositories of a group have tags, but the group's filter selects none of them.

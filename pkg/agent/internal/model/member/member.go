@@ -118,11 +118,12 @@ func (m *Member) WaitForLevel(ctx context.Context, level uint32) (isSupported bo
 // do not show what its sites serve. g is the group's report, whose position has the epoch and the revision of
 // its catalog.
 //
-// g must be older than the snapshot that is compared with it, which is why the snapshot is read only here.
-// Otherwise a healthy group could seem to be ahead of this catalog.
+// The function reads the catalog itself, so that the catalog is newer than the report. Compared with an older
+// catalog, a healthy group could seem to be ahead.
 func (m *Member) HasOtherHistory(g *treev1.GroupHealth) bool {
 	position := g.GetPosition()
-	if g == nil || g.GetGroup() == m.config.Group || position.GetEpoch() == "" {
+	hasCatalog := position.GetEpoch() != "" // This is false for a nil report, too.
+	if !hasCatalog || g.GetGroup() == m.config.Group {
 		return false
 	}
 
@@ -131,10 +132,13 @@ func (m *Member) HasOtherHistory(g *treev1.GroupHealth) bool {
 
 	// The leader of headquarters has each revision first. So a group that is ahead of that leader has changes
 	// that headquarters has lost.
-	leadsHeadquarters := snap.Founded() && m.Roster().IsRoot
+	isHeadquarters := snap.Founded()
+	leadsHeadquarters := isHeadquarters && m.Roster().IsRoot
 	isAhead := position.GetEpoch() == own.GetEpoch() && position.GetRevision() > own.GetRevision()
-	hasLostChanges := leadsHeadquarters && isAhead
-	return hasLostChanges || snap.Foreign(position)
+	if leadsHeadquarters && isAhead {
+		return true
+	}
+	return snap.Foreign(position)
 }
 
 // OtherAddresses returns the fabric addresses of the other members.

@@ -25,16 +25,15 @@ func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 }
 
 // openSince returns the time since which an access table allows everything, or the zero time if it does not.
-// If somebody has explicitly set the roles to none (Decided), that is the time of the table's last change. If
-// nobody has ever set roles, it is the time at which the oldest certificate authority was created.
 func openSince(table *catalogv1.Access, authorities []*x509.Certificate) (since time.Time) {
-	switch {
-	case !access.Open(table):
+	if !access.Open(table) {
 		return time.Time{}
-	case table.GetDecided():
-		return table.GetChangedAt().AsTime()
+	}
+	if table.GetDecided() {
+		return table.GetChangedAt().AsTime() // Somebody has explicitly set the roles to none.
 	}
 
+	// Nobody has ever set roles, so access has been open since the oldest certificate authority was created.
 	for _, ca := range authorities {
 		issuedAt := identity.IssuedAt(ca)
 		if since.IsZero() || issuedAt.Before(since) {

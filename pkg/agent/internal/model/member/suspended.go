@@ -15,10 +15,11 @@ import (
 //	data lost    there is no catalog, although there once was one   yes           yes
 //	restoring    the backup is being loaded                         yes           yes
 //	pending      the backup is loaded, but the restore is not done  yes           yes
-//	unfollowed   it is done, but no group has followed it yet       yes, mostly   yes
+//	unfollowed   it is done, but no group has followed it yet       see below     yes
 //	followed     a group has accepted this headquarters             no            no
 //
-// A headquarters that another one has replaced is suspended, too.
+// While it is unfollowed, only the sites with an external registry are suspended. A headquarters that another one
+// has replaced is suspended, too.
 
 // Boot provides the facts that the files of a machine reveal about earlier runs of the agent. *boot.State
 // implements it.
@@ -82,9 +83,11 @@ func (m *Member) AccessInDoubt() bool {
 		return false
 	}
 
-	// Until the backup is loaded, the restore is not pending yet, and the rules are always in doubt. While it is
-	// pending, the doubt ends when all groups have answered.
-	return !recovery.IsPending(state) || !m.GroupsHaveAnswered()
+	// Once the backup is loaded, the doubt ends when all groups have answered.
+	if recovery.IsPending(state) {
+		return !m.GroupsHaveAnswered()
+	}
+	return true // The data is lost, or the backup is still being loaded.
 }
 
 // UnlessSuspended runs each of the loops in its own goroutine until ctx ends. It stops them while headquarters
@@ -100,33 +103,34 @@ func (m *Member) UnlessUnofficial(ctx context.Context, loops ...func(context.Con
 	m.runUnless(ctx, m.Unofficial, loops)
 }
 
-// runUnless runs the loops whenever condition is false, and stops them whenever it becomes true. It returns
+// runUnless runs the loops whenever mustStop is false, and stops them whenever it becomes true. It returns
 // when ctx has ended and the loops have returned.
-func (m *Member) runUnless(ctx context.Context, condition func() bool, loops []func(context.Context)) {
+func (m *Member) runUnless(ctx context.Context, mustStop func() bool, loops []func(context.Context)) {
 	if m.config.Headquarters() && !m.WaitForCatalog(ctx) {
 		return
 	}
 
-	for m.waitForCondition(ctx, condition, false /* want */) {
+	mayRun := func() bool { return !mustStop() }
+	for m.waitUntil(ctx, mayRun) {
 		active, stop := context.WithCancel(ctx)
 		var running sync.WaitGroup
 		for _, run := range loops {
 			running.Go(func() { run(active) })
 		}
 
-		m.waitForCondition(ctx, condition, true /* want */)
+		m.waitUntil(ctx, mustStop)
 		stop()
 		running.Wait()
 	}
 }
 
-// waitForCondition waits until condition returns want. It evaluates condition again whenever the node signals
-// a change. alive is false if ctx has ended.
-func (m *Member) waitForCondition(ctx context.Context, condition func() bool, want bool) (alive bool) {
+// waitUntil waits until condition is true, and evaluates it again whenever the node signals a change. It returns
+// false if ctx has ended.
+func (m *Member) waitUntil(ctx context.Context, condition func() bool) bool {
 	changed, stop := m.Watch()
 	defer stop()
 
-	for ctx.Err() == nil && condition() != want {
+	for ctx.Err() == nil && !condition() {
 		select {
 		case <-ctx.Done():
 		case <-changed:

@@ -160,8 +160,10 @@ func (n *Names) NameHere(repo string) (string, error) {
 		return name, nil
 	}
 
-	if inUse, err := n.InUse(owner); err != nil || inUse {
-		return name, errors.Join(err, &TakenError{Repository: repo, Name: name, Owner: owner})
+	// If the check fails, the owner keeps the name, so that its images are never overwritten.
+	inUse, checkErr := n.InUse(owner)
+	if inUse || checkErr != nil {
+		return name, errors.Join(checkErr, &TakenError{Repository: repo, Name: name, Owner: owner})
 	}
 	n.Reassign(name, owner, repo)
 	return name, nil
@@ -177,14 +179,16 @@ func (n *Names) CatalogName(name string) (_ string, ok bool) {
 	if repo := n.Owner(name); repo != "" {
 		return repo, true
 	}
-	return name, n.Rules.Name(name) == name
+	keepsItsName := n.Rules.Name(name) == name
+	return name, keepsItsName
 }
 
 // Tenant returns the repository of the catalog that occupies repo's name in the registry. That is repo itself,
 // unless another repository owns the name. Like NameHere, it may make repo the owner.
 func (n *Names) Tenant(repo string) string {
-	if _, err := n.NameHere(repo); !IsNameTaken(err) {
-		return repo
+	name, err := n.NameHere(repo)
+	if IsNameTaken(err) {
+		return n.Owner(name)
 	}
-	return n.Owner(n.Rules.Name(repo))
+	return repo
 }
