@@ -63,7 +63,6 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 // applied documents replace those copies, even if the documents have not changed at headquarters. If
 // confirmAfterRestore fails, the groups keep their copies until the call is repeated.
 func (s *SettingsHandlers) confirmAfterRestore(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
-
 	for tries := 0; ; tries++ {
 		before := s.Node.Catalog().Access()
 		next := withConfirmations(before, req)

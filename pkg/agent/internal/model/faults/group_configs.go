@@ -94,7 +94,8 @@ func (f Fabric) whyUnfollowed(all *catalogv1.GroupConfigs, g *catalogv1.Group) (
 	for _, v := range groupconfig.Values(ownConfig, all, g.GetPath()) {
 		overridesDocument := v.Own && v.Document != ""
 		if overridesDocument {
-			reasons = append(reasons, fmt.Sprintf("Group %s: these groups override %s in their own configuration", v.Document, v.Key))
+			reasons = append(reasons,
+				fmt.Sprintf("Group %s: these groups override %s in their own configuration", v.Document, v.Key))
 		}
 	}
 	return reasons

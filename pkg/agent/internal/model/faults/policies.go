@@ -95,7 +95,8 @@ func (ps *Policies) addHiddenFault(index int, patterns []string, earlier *patter
 		hidden:           true,
 		text: fmt.Sprintf(
 			"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-				"before %[4]s, and run fanoutctl apply -f FILE", policy.GetName(), listFirstNames(faultyPatterns), hidersText, firstHider),
+				"before %[4]s, and run fanoutctl apply -f FILE",
+			policy.GetName(), listFirstNames(faultyPatterns), hidersText, firstHider),
 	})
 }
 
