@@ -193,7 +193,6 @@ func (a *app) fetchAffectedSites(ctx context.Context, retiring retirement) (view
 	// The tier is the level of a group in the tree, and headquarters is at the top.
 	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
 	switch {
-
 	case tree.GetNoRoot() != "":
 		// The agent's group has no leader, and NoRoot gives the reason. Only a leader knows the other sites.
 		return view.RotationSites{}, errors.New("the agent knows only itself: " + tree.GetNoRoot())
