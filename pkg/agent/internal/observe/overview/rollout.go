@@ -40,7 +40,7 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 		groups[g.GetGroup()] = true
 	}
 
-	// The rollout's refs are those that it moves (Items), and those that it leaves as they are (Unchanged).
+	// The rollout's refs are those that it moves (Items), and those that all groups served already (Unchanged).
 	var refs []catalog.Ref
 	var records []*catalogv1.Record
 	for _, it := range slices.Concat(r.GetItems(), r.GetUnchanged()) {

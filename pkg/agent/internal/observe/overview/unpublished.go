@@ -52,8 +52,8 @@ func (o *Overview) UnpublishedPushes(health tree.HealthView) (list []*treev1.Pen
 	return list, max(total, uint64(len(list)))
 }
 
-// reportsOwnRegistry reports whether a site's own report counts for its registry. Of the members that share a
-// registry, only one report counts, so that no push is listed twice.
+// reportsOwnRegistry reports whether a site's own report counts for its registry. If the site does not answer or
+// can't use its registry, the report of a working member with the same registry counts instead.
 func reportsOwnRegistry(health tree.HealthView, h *treev1.SiteHealth) bool {
 	return status.ReportFor(health, h) == h
 }

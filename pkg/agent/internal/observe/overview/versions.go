@@ -29,9 +29,14 @@ func precision(tag string) int {
 // betterVersion returns the better of two tags of an image: the tag with more numbers, or else the shorter
 // tag. So 2.5.0 is better than 2.5, and better than 2.5.0-rc.1.
 func betterVersion(a, b string) string {
-	extraNumbers := precision(a) - precision(b)
-	shorterBy := len(b) - len(a)
-	if cmp.Or(extraNumbers, shorterBy) >= 0 {
+	precisionA := precision(a)
+	precisionB := precision(b)
+	switch {
+	case precisionA > precisionB:
+		return a
+	case precisionB > precisionA:
+		return b
+	case len(a) <= len(b):
 		return a
 	}
 	return b

@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -66,9 +67,15 @@ func (o *Overview) where(
 	return resp
 }
 
+// newestRelease returns the newest release of a record, which must have one.
+func newestRelease(rec *catalogv1.Record) *catalogv1.Release {
+	releases := rec.GetReleases()
+	return releases[len(releases)-1]
+}
+
 // newestReleaseDigest returns the digest of a record's newest release. The record must have a release.
 func newestReleaseDigest(rec *catalogv1.Record) string {
-	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
+	return newestRelease(rec).GetTarget().GetDigest()
 }
 
 // siteRefs returns the state of a ref at each site that has a registry. siteAnswers has what the sites
@@ -79,8 +86,7 @@ func (o *Overview) siteRefs(
 	advise := o.RepromotionAdvice(rec)
 	explainHeld := o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {
-		// The registry type "none" means a witness.
-		if h.GetRegistryType() == "none" {
+		if isWitness(h) {
 			continue
 		}
 
@@ -115,16 +121,20 @@ func (o *Overview) siteRefs(
 // pushed. Headquarters could then get the image back from that site. It returns nil if that is not known
 // because the site has not reported.
 func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool {
-	group, _ := o.Node.Catalog().Group(h.GetGroup())
-	removesOlder := group.GetKeep() > 0 && !catalog.IsPin(rec)
-	omitsPlatforms := len(h.GetPlatforms()) > 0 && desired.IsIndex(o.Desired.Project(rec).GetTarget())
-	onlyCompares := h.GetShadow() != nil &&
-		rollout.OnlyWatches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository())
-
-	switch {
-	case removesOlder, omitsPlatforms, onlyCompares:
+	// With subscribe.keep, newer images displace older ones. A pinned image is exempt from that limit.
+	if group, _ := o.Node.Catalog().Group(h.GetGroup()); group.GetKeep() > 0 && !catalog.IsPin(rec) {
 		return new(false)
-	case !status.HasReported(h):
+	}
+	// A site that subscribes to only some platforms may lack parts of an index.
+	if len(h.GetPlatforms()) > 0 && desired.IsIndex(o.Desired.Project(rec).GetTarget()) {
+		return new(false)
+	}
+	// In shadow mode, a site only watches the repositories that it has not taken over.
+	if h.GetShadow() != nil && rollout.OnlyWatches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository()) {
+		return new(false)
+	}
+
+	if !status.HasReported(h) {
 		return nil
 	}
 	return new(true)
@@ -146,20 +156,18 @@ func isOnlyAtSilentOrigin(refs []*adminv1.SiteRef, sites []*treev1.SiteHealth, o
 		isReachable[h.GetSite()] = !IsSilent(h)
 	}
 
-	// The origin may be missing from refs: a person may have published the ref, or the site may have been
-	// removed. The result is then false.
-	isOriginListed := false
+	// The origin is not listed if a person has published the ref, or if the site was removed.
+	isOriginListed := slices.ContainsFunc(refs, func(s *adminv1.SiteRef) bool { return s.GetSite() == origin })
+	if !isOriginListed || isReachable[origin] {
+		return false
+	}
+
 	for _, s := range refs {
-		isOrigin := s.GetSite() == origin
-		if isOrigin {
-			isOriginListed = true
-		}
-		isSource := isOrigin || states.Of(s).HasContent()
-		if isSource && isReachable[s.GetSite()] {
+		if states.Of(s).HasContent() && isReachable[s.GetSite()] {
 			return false
 		}
 	}
-	return isOriginListed
+	return true
 }
 
 // explainOnlySource sets the problem that only origin, the site of the push, has the content. It does so for
@@ -218,11 +226,13 @@ func (o *Overview) siteRef(
 		// The site's report lists the ref because new referrers, such as signatures, are not published yet.
 		status.SetReason(result, DescribePush(verdict.Pending))
 	case verdict.Cause == status.Silent && verdict.Pending != nil:
-		// Use the cause and the fix of the unreachable site, but keep the ref's reason as the summary.
+		// The ref was pending when the site fell silent. Use the cause and the fix of the unreachable site, but keep
+		// the ref's reason as the summary.
 		reason := causes.ReasonField(result)
 		result.Trouble = o.UnreachableProblem(site)
 		result.Trouble.Summary, result.Trouble.SummarySentence = sentence.Fields(reason)
 	case verdict.State == states.Held && desired.HeldReason(rec, catalog.Project(rec, site.GetGroup())) != nil:
+		// The record has a release that is not meant for the site's group yet.
 		o.addHeldRelease(result, view, rec, advise)
 	}
 
@@ -244,7 +254,7 @@ func (o *Overview) addHeldRelease(s *adminv1.SiteRef, view tree.HealthView, rec 
 	s.Held = newestReleaseDigest(rec)
 
 	snap := o.Node.Catalog()
-	r := snap.Rollout(rec.GetReleases()[len(rec.GetReleases())-1].GetRollout())
+	r := snap.Rollout(newestRelease(rec).GetRollout())
 
 	// Only headquarters stores rollouts, so another group can't explain more.
 	if r == nil && !o.Config.Headquarters() {
