@@ -47,8 +47,11 @@ func (c *conditions) add(t *treev1.Trouble) { c.addDetailed(t, causes.Summary(t)
 // addDetailed adds a condition with the given reason. It does nothing if t is nil, or if its cause is already
 // listed.
 func (c *conditions) addDetailed(t *treev1.Trouble, reason *sentence.Sentence) {
+	if t == nil {
+		return
+	}
 	isListed := slices.ContainsFunc(*c, func(x condition) bool { return causes.Exact(x.Trouble) == causes.Exact(t) })
-	if t != nil && !isListed {
+	if !isListed {
 		*c = append(*c, condition{proto.CloneOf(t), reason}) // other parts of the agent may also use t
 	}
 }
@@ -64,23 +67,35 @@ func (c *conditions) addRef(p *treev1.PendingRef, reason *sentence.Sentence) {
 func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions) {
 	r.addMembership(&c)
 	r.addStorage(&c)
-
-	// A site of headquarters is "unofficial" while headquarters is suspended, or after a restore until a group
-	// follows it. Like a witness, such a site skips the checks about deliveries.
-	//
-	// While the site is starting, its catalog may be out of date, so the checks that depend on it are skipped.
-	delivers := !r.Config.Witness() && !r.Node.Unofficial()
-	if delivers && !h.GetStarting() {
-		r.addSettings(&c)
-	}
-	if delivers {
-		r.addFailures(&c, h, pending)
-	}
-	if delivers && !h.GetStarting() {
-		r.addDecisions(&c, pending)
-	}
-
+	r.addDeliveries(&c, h, pending)
 	r.addUploadFailure(&c)
+	r.addSurroundings(&c)
+	for _, t := range r.Boot.Notices() {
+		c.add(t)
+	}
+	return c
+}
+
+// addDeliveries adds the conditions that concern what the site delivers and publishes.
+func (r *Health) addDeliveries(c *conditions, h *treev1.SiteHealth, pending *Tally) {
+	// A site of headquarters is "unofficial" while headquarters is suspended, or after a restore until a group
+	// follows it. Like a witness, such a site skips these checks.
+	if r.Config.Witness() || r.Node.Unofficial() {
+		return
+	}
+	// While the site is starting, its catalog may be out of date, so the checks that depend on it are skipped.
+	if h.GetStarting() {
+		r.addFailures(c, h, pending)
+		return
+	}
+
+	r.addSettings(c)
+	r.addFailures(c, h, pending)
+	r.addDecisions(c, pending)
+}
+
+// addSurroundings adds the conditions that concern the load balancer, the clock, the notifications and the backups.
+func (r *Health) addSurroundings(c *conditions) {
 	if why := r.NoClients(); why != nil {
 		c.add(causes.New(cause.NoClients, sentence.New("no-clients", "the load balancer sends it no clients: %s", why),
 			sentence.New("fix-no-clients", "remove that reason; the master then gets clients again by itself")))
@@ -95,11 +110,6 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 		c.add(causes.New(cause.BackupFails, sentence.New("backup-fails", "its backups keep failing: %s", sentence.Quote(*why)),
 			sentence.New("fix-backup-fails", "fix that, and make a backup there; journalctl -u fanout-backup has the timer's output")))
 	}
-
-	for _, t := range r.Boot.Notices() {
-		c.add(t)
-	}
-	return c
 }
 
 // canFindAllConditions reports whether the site can run all its checks now. Otherwise it may have conditions
@@ -144,12 +154,14 @@ func (r *Health) addStorage(c *conditions) {
 }
 
 // addUploadFailure adds a condition if the registry can't store anything, which makes the site count as
-// offline. It adds nothing if another condition covers the failure: the whole registry fails, the load
-// balancer sends the site no clients, or a listed cause already points to the storage.
+// offline. It adds nothing if another condition covers the failure.
 func (r *Health) addUploadFailure(c *conditions) {
 	checked := r.Checks.State()
-	if checked.UploadErr == nil || checked.Err != nil || r.NoClients() != nil {
+	if checked.UploadErr == nil {
 		return
+	}
+	if checked.Err != nil || r.NoClients() != nil {
+		return // the whole registry fails, or the site gets no clients: each of these is a condition already
 	}
 	isExplained := slices.ContainsFunc(*c, func(x condition) bool { return causes.SuggestsNoStorage(x.Trouble) })
 	if !isExplained {
@@ -183,7 +195,8 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 	// While the whole registry fails, report only the failures that are independent of the registry's failure.
 	// Such a failure, for example a full quota, blocks one image until a person acts.
 	checked := r.Checks.State()
-	isIndependent := func(t *treev1.Trouble) bool { return checked.Err == nil || causes.LastsForImage(t) }
+	registryWorks := checked.Err == nil
+	isIndependent := func(t *treev1.Trouble) bool { return registryWorks || causes.LastsForImage(t) }
 
 	for _, p := range h.GetPurges().GetOpen() {
 		// PurgeKept is no failure: a site must keep the content that a published tag needs.
@@ -208,7 +221,7 @@ func (r *Health) addFailures(c *conditions, h *treev1.SiteHealth, pending *Tally
 		}
 	}
 
-	if err := checked.SweepErr; err != nil && checked.Err == nil {
+	if err := checked.SweepErr; err != nil && registryWorks {
 		c.addDetailed(r.Explainer.ExplainWithError(err),
 			sentence.New("sweep-fails", "sweep: %s; next attempt at %s", r.Explainer.Describe(err), formatClock(checked.NextSweep)))
 	}
@@ -244,12 +257,12 @@ func (c conditions) fill(h *treev1.SiteHealth, complete bool) {
 
 	for _, x := range c[:min(len(c), maxConditions)] {
 		exact := causes.Exact(x.Trouble)
-		if h.Trouble != nil || problem.KindOf(exact).Severity != problem.Error {
+		isFirstError := h.Trouble == nil && problem.KindOf(exact).Severity == problem.Error
+		if !isFirstError {
 			h.OtherTroubles = append(h.OtherTroubles, causes.New(exact, x.reason, causes.Fix(x.Trouble)))
 			continue
 		}
 
-		// This is the first error.
 		h.Trouble = x.Trouble
 		setState(h, states.Degraded, x.reason)
 		if exact == cause.Conflict {

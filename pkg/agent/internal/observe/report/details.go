@@ -38,22 +38,17 @@ var (
 	retryAllowance    = allowance{rate: 20, burst: 64 << 10, maxWait: 10 * time.Minute}
 )
 
-// spend calls update, unless *notBefore is still in the future. update returns the size of the update in bytes.
-// spend then sets *notBefore to the time at which the allowance has paid for these bytes.
-func (a allowance) spend(notBefore *time.Time, update func() int) (updated bool) {
-	now := time.Now()
-	if now.Before(*notBefore) {
-		return false
-	}
+// timeFor returns how long the allowance takes to pay for a number of bytes.
+func (a allowance) timeFor(bytes int64) time.Duration {
+	return time.Duration(bytes) * time.Second / time.Duration(a.rate)
+}
 
-	costOf := func(bytes int64) time.Duration { return time.Duration(bytes) * time.Second / time.Duration(a.rate) }
-
-	// The time without updates is credited, up to the burst.
-	credit := min(now.Sub(*notBefore), costOf(a.burst))
-	size := baseReportBytes + update()
-	wait := costOf(int64(size)) - credit
-	*notBefore = now.Add(min(wait, a.maxWait))
-	return true
+// nextUpdate returns the earliest time for the next update, after an update of size bytes is sent now. That is when
+// the allowance has paid for these bytes. allowedSince is the time from which this update could have been sent.
+func (a allowance) nextUpdate(allowedSince, now time.Time, size int) time.Time {
+	cost := a.timeFor(int64(baseReportBytes + size))
+	credit := min(now.Sub(allowedSince), a.timeFor(a.burst)) // for the time without updates
+	return now.Add(min(cost-credit, a.maxWait))
 }
 
 // detailThrottle holds back the changes of details in one site's reports. Call holdBack before each report.
@@ -94,51 +89,71 @@ func (d *detailThrottle) holdBack(pending changes, rate int64) (reportedRate int
 	}
 
 	for ref, p := range pending {
-		delete(d.heldProgress, ref)
-		delete(d.heldRetries, ref)
-
-		reported := d.reported[ref]
-		switch {
-		case !hasDetails(p):
-			// There is nothing to hold back, so the change is reported at once.
-			delete(d.reported, ref)
-		case p == reported.PendingRef:
-			continue // the same pointer means that nothing has changed
-		case isNewDelivery(p, reported):
-			// Report it at once. For a rollout, also report its first failures at once.
-			reported = reportedRef{PendingRef: p}
-			if d.isInRollout(p) {
-				reported.watchedUntil = p.GetAttempts() + watchedFailures
-			}
-			d.reported[ref] = reported
-		case isSignificantChange(p, reported):
-			// The change stays in pending, so it is reported at once.
-			d.reported[ref] = reportedRef{p, reported.watchedUntil}
-		default:
-			// Only details have changed, so the change is held back.
+		if sendNow := d.noteChange(ref, p); !sendNow {
 			delete(pending, ref)
-			isRetryWithoutProgress := p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft()
-			if isRetryWithoutProgress {
-				d.heldRetries[ref] = p
-			} else if !proto.Equal(p, reported.PendingRef) {
-				d.heldProgress[ref] = p
-			}
 		}
 	}
+	d.releaseProgress(pending, rate)
+	d.releaseRetries(pending)
+	return d.rate
+}
 
-	// The rate is updated together with the progress, except that a rate of 0 is reported at once.
-	sentProgress := false
-	if len(d.heldProgress) > 0 || rate != d.rate {
-		sentProgress = progressAllowance.spend(&d.nextProgress, func() int { return d.flush(d.heldProgress, pending) })
+// noteChange notes p, the new report of a ref, and reports whether it is sent at once. Otherwise p is held back.
+func (d *detailThrottle) noteChange(ref catalog.Ref, p *treev1.PendingRef) (sendNow bool) {
+	// p replaces any change that is still held back.
+	delete(d.heldProgress, ref)
+	delete(d.heldRetries, ref)
+
+	reported := d.reported[ref]
+	switch {
+	case !hasDetails(p):
+		delete(d.reported, ref)
+		return true
+	case p == reported.PendingRef:
+		return true // the same pointer means that nothing has changed, so there is nothing to hold back
+	case isNewDelivery(p, reported):
+		var watchedUntil uint32
+		if d.isInRollout(p) {
+			watchedUntil = p.GetAttempts() + watchedFailures
+		}
+		d.reported[ref] = reportedRef{p, watchedUntil}
+		return true
+	case isSignificantChange(p, reported):
+		d.reported[ref] = reportedRef{p, reported.watchedUntil}
+		return true
 	}
-	if sentProgress || rate == 0 {
+
+	// Only details have changed.
+	isRetryWithoutProgress := p.GetAttempts() > 0 && p.GetBytesLeft() >= reported.GetBytesLeft()
+	if isRetryWithoutProgress {
+		d.heldRetries[ref] = p
+	} else if !proto.Equal(p, reported.PendingRef) {
+		d.heldProgress[ref] = p
+	}
+	return false
+}
+
+// releaseProgress moves the held progress to pending, and updates the reported rate, if the allowance permits that.
+func (d *detailThrottle) releaseProgress(pending changes, rate int64) {
+	now := time.Now()
+	hasChanged := len(d.heldProgress) > 0 || rate != d.rate
+	if hasChanged && !now.Before(d.nextProgress) {
+		size := d.flush(d.heldProgress, pending)
+		d.nextProgress = progressAllowance.nextUpdate(d.nextProgress, now, size)
 		d.rate = rate
 	}
-
-	if len(d.heldRetries) > 0 {
-		retryAllowance.spend(&d.nextRetries, func() int { return d.flush(d.heldRetries, pending) })
+	if rate == 0 {
+		d.rate = 0 // the end of all transfers is reported at once
 	}
-	return d.rate
+}
+
+// releaseRetries moves the held retries to pending, if the allowance permits that.
+func (d *detailThrottle) releaseRetries(pending changes) {
+	now := time.Now()
+	if len(d.heldRetries) > 0 && !now.Before(d.nextRetries) {
+		size := d.flush(d.heldRetries, pending)
+		d.nextRetries = retryAllowance.nextUpdate(d.nextRetries, now, size)
+	}
 }
 
 // flush moves the held changes to pending, and returns their size in bytes.
@@ -196,7 +211,9 @@ func isSignificantChange(p *treev1.PendingRef, reported reportedRef) bool {
 	}
 
 	// A rollout must learn of each of the first failures.
-	return p.GetAttempts() > reported.GetAttempts() && reported.GetAttempts() < reported.watchedUntil
+	hasFailedAgain := p.GetAttempts() > reported.GetAttempts()
+	isWatched := reported.GetAttempts() < reported.watchedUntil
+	return hasFailedAgain && isWatched
 }
 
 // isRetryState reports whether a ref is in one of the two states between which it alternates while it is

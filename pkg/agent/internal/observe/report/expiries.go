@@ -57,8 +57,9 @@ func newExpiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.
 func (r *Health) expiries() (out []*treev1.Expiry) {
 	if r.Identity != nil {
 		lifetime := r.Identity.Lifetime()
-		if r.Config.TLS.Renew && r.Issuer.Problem() != "" {
-			// A short lifetime delays the warning. But the renewal has already failed, so hide the lifetime.
+		if renewalFails := r.Config.TLS.Renew && r.Issuer.Problem() != ""; renewalFails {
+			// Readers warn later about a certificate with a short lifetime. But after a failed renewal the warning
+			// must not wait, so hide the lifetime.
 			lifetime = unknownLifetime
 		}
 		out = append(out, newExpiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
@@ -116,26 +117,34 @@ func (r *Health) WatchAccount(ctx context.Context) {
 		return // the registry is not a Harbor, or the registry's checks report the error
 	}
 
-	for pause := accountRetry; wait.Sleep(ctx, pause); {
-		if r.Checks.State().Err != nil {
-			pause = accountRetry
-			continue
-		}
-
-		pause = accountInterval
-		account, err := r.accountExpiry(ctx, client)
-		if err != nil {
-			continue // keep the last answer; doctor explains why Harbor does not answer
-		}
-		r.Expiring.account.Store(account)
-
-		// Ask more often during the period in which the expiry causes a warning.
-		timeLeft := -r.Env.Since(account.GetNotAfter().AsTime())
-		lifetime := time.Duration(account.GetLifetimeSeconds()) * time.Second
-		if account != nil && timeLeft < notice.Account.Period(lifetime) {
-			pause = accountRetry
-		}
+	pause := accountRetry
+	for wait.Sleep(ctx, pause) {
+		pause = r.refreshAccount(ctx, client)
 	}
+}
+
+// refreshAccount updates the expiry of the robot account, and returns the time until the next update.
+func (r *Health) refreshAccount(ctx context.Context, client *harbor.Client) (pause time.Duration) {
+	if isDown := r.Checks.State().Err != nil; isDown {
+		return accountRetry
+	}
+
+	expiry, err := r.accountExpiry(ctx, client)
+	if err != nil {
+		return accountInterval // keep the last answer; doctor explains why Harbor does not answer
+	}
+	r.Expiring.account.Store(expiry)
+	if expiry == nil {
+		return accountInterval
+	}
+
+	// Ask more often during the period in which the expiry causes a warning.
+	timeLeft := -r.Env.Since(expiry.GetNotAfter().AsTime())
+	lifetime := time.Duration(expiry.GetLifetimeSeconds()) * time.Second
+	if timeLeft < notice.Account.Period(lifetime) {
+		return accountRetry
+	}
+	return accountInterval
 }
 
 // accountExpiry asks Harbor when the agent's robot account expires. It returns nil if the account does not

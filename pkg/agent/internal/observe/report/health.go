@@ -123,6 +123,9 @@ type Health struct {
 	issuedLeaf *x509.Certificate
 	issuers    []uint32
 
+	// state is the site's state in the last report, and stateSince is when that state began.
+	state      string
+	stateSince *timestamppb.Timestamp
 	// starts has the time at which each condition of the last report began.
 	starts         conditionStarts
 	last           sentReport
@@ -157,79 +160,103 @@ func (r *Health) Run(ctx context.Context) {
 
 	r.detailThrottle = detailThrottle{isInRollout: r.inRollout}
 	r.ledger = tree.NewLedger(r.Config.Group)
-	state := ""
-	since := timestamppb.New(r.Env.Now())
+	r.state = ""
+	r.stateSince = timestamppb.New(r.Env.Now())
 
 	for {
 		began := time.Now()
-
-		// These facts describe the pending refs, so they must be read before the refs.
-		starting := r.isStarting()
-		comparing := r.Sweeper.Comparing()
-		coverage := r.Refs.Coverage()
-		probeRef := r.Refs.LinkProbe()
-
-		pending, revision := r.takeChanges()
-		if p := pending[probeRef]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
-			// A budget has stopped the link, and this attempt only tests whether that is still so. The ref will
-			// probably wait again at once. Leave the attempt out, so that its start and its end do not send two
-			// reports over the stopped link.
-			delete(pending, probeRef)
-		}
-		rate := r.rate()
-		if !r.Config.Headquarters() { // the reports of headquarters cross no link
-			rate = r.detailThrottle.holdBack(pending, rate)
-		}
-
-		snap := r.Node.Catalog()
-		changed := false
-		r.ledger.Update(snap, pending, func(previous, current *treev1.PendingRef) {
-			r.tally.replace(previous, current)
-			changed = true
-		})
-
-		health := r.Describe(&r.tally, revision, starting)
-		health.Rate = rate
-
-		// Add how far the report covers the catalog: the records that the site has put off, the epoch to which
-		// the revision belongs, and the repositories whose records it has received.
-		health.Deferred = coverage.GetDeferred()
-		health.EpochChecksum = coverage.GetEpochChecksum()
-		health.Received = coverage.GetReceived()
-
-		if states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
-			setState(health, states.Behind, sentence.New("subscription-grows",
-				"the group subscribes to more repositories, and has not received all their records yet"))
-		}
-		if comparing && states.OfSite(health) == states.Synced {
-			setState(health, states.Syncing, sentence.New("comparing", "the registry is being compared with the catalog"))
-		}
-
-		if health.GetState() != state {
-			state = health.GetState()
-			since = timestamppb.New(r.Env.Now())
-		}
-		health.StateSince = since
-		r.starts = r.starts.setSince(health, r.Env.Now())
-		r.addResources(health)
-
-		if changed || r.last.isOutdated(health, snap) {
-			r.last = sentReport{health, snap, time.Now()}
-			r.Node.ReportLedger(health, r.ledger)
-		}
+		r.sendIfChanged()
 
 		// Pause for longer if the report took long to build, which happens with very many changes.
-		next := time.Now().Add(max(minReportInterval, pauseFactor*time.Since(began)))
+		notBefore := time.Now().Add(max(minReportInterval, pauseFactor*time.Since(began)))
 		select {
 		case <-ctx.Done():
 			return
 		case <-r.Changed:
 		case <-tick.C:
 		}
-		if early := time.Until(next); early > 0 && !wait.Sleep(ctx, early) {
+		if early := time.Until(notBefore); early > 0 && !wait.Sleep(ctx, early) {
 			return
 		}
 	}
+}
+
+// sendIfChanged builds a report, and sends it unless the last report is still up to date.
+func (r *Health) sendIfChanged() {
+	// These facts describe the pending refs, so they must be read before the refs.
+	starting := r.isStarting()
+	comparing := r.Sweeper.Comparing()
+	coverage := r.Refs.Coverage()
+	probeRef := r.Refs.LinkProbe()
+
+	pending, revision := r.takeChanges()
+	dropLinkProbe(pending, probeRef)
+	rate := r.rate()
+	if !r.Config.Headquarters() {
+		// The report crosses a link, so delay the changes that concern only details, such as progress.
+		rate = r.detailThrottle.holdBack(pending, rate)
+	}
+
+	snap := r.Node.Catalog()
+	refsChanged := r.updateLedger(snap, pending)
+
+	health := r.Describe(&r.tally, revision, starting)
+	health.Rate = rate
+	r.addCoverage(health, coverage, comparing)
+	r.addStartTimes(health)
+	r.addResources(health)
+
+	if refsChanged || r.last.isOutdated(health, snap) {
+		r.last = sentReport{health, snap, time.Now()}
+		r.Node.ReportLedger(health, r.ledger)
+	}
+}
+
+// dropLinkProbe removes from pending the attempt that only tests whether a budget still stops the link, as long as
+// no byte has arrived. The ref will probably wait again at once. Its start and its end would then send two reports
+// over the stopped link.
+func dropLinkProbe(pending changes, probeRef catalog.Ref) {
+	if p := pending[probeRef]; p.GetState() == refs.Delivering && p.GetBlob().GetHave() == 0 {
+		delete(pending, probeRef)
+	}
+}
+
+// updateLedger applies the changes of refs to the ledger and to the tally. It reports whether the ledger has changed.
+func (r *Health) updateLedger(snap *catalog.Snapshot, pending changes) (changed bool) {
+	r.ledger.Update(snap, pending, func(previous, current *treev1.PendingRef) {
+		r.tally.replace(previous, current)
+		changed = true
+	})
+	return changed
+}
+
+// addCoverage adds to a report how far it covers the catalog. A site that has no pending work is still not synced
+// while records are missing, or while the sweep is comparing the registry with the catalog.
+func (r *Health) addCoverage(health, coverage *treev1.SiteHealth, comparing bool) {
+	health.Deferred = coverage.GetDeferred()           // the records that the site has put off
+	health.EpochChecksum = coverage.GetEpochChecksum() // the epoch to which the revision belongs
+	health.Received = coverage.GetReceived()           // the repositories whose records it has received
+
+	if states.OfSite(health) != states.Synced {
+		return
+	}
+	switch {
+	case r.Node.ExpectsMore(health.Received):
+		setState(health, states.Behind, sentence.New("subscription-grows",
+			"the group subscribes to more repositories, and has not received all their records yet"))
+	case comparing:
+		setState(health, states.Syncing, sentence.New("comparing", "the registry is being compared with the catalog"))
+	}
+}
+
+// addStartTimes adds to a report when its state began, and when each of its conditions began.
+func (r *Health) addStartTimes(health *treev1.SiteHealth) {
+	if health.GetState() != r.state {
+		r.state = health.GetState()
+		r.stateSince = timestamppb.New(r.Env.Now())
+	}
+	health.StateSince = r.stateSince
+	r.starts = r.starts.setSince(health, r.Env.Now())
 }
 
 // inRollout reports whether a rollout may be waiting for a ref. That is the case if the ref's record has
@@ -262,6 +289,7 @@ func (r *Health) takeChanges() (changes, uint64) {
 	// changed.
 	pending, revision := r.Refs.TakeChanges(append(fetchingBefore, r.fetching...)...)
 
+	// r.fetching[i] is the ref of transfers[i]. If a ref has several transfers, the first one counts.
 	for i, ref := range r.fetching {
 		p := pending[ref]
 		if p == nil || p.GetBlob() != nil || !states.Of(p).Is(states.Delivering, states.Waiting) {

@@ -174,6 +174,11 @@ func gauge(ch chan<- prometheus.Metric, d *prometheus.Desc, v float64, labels ..
 	ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 }
 
+// counter sends the value of a counter.
+func counter(ch chan<- prometheus.Metric, d *prometheus.Desc, v float64) {
+	ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v)
+}
+
 func boolToFloat(yes bool) float64 {
 	if yes {
 		return 1
@@ -191,20 +196,7 @@ func (m *Measures) collectDisk(ch chan<- prometheus.Metric, name, dir string) {
 
 // collectOwn sends the metrics of this agent.
 func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
-	used, limit := m.Spool.Usage()
-	gauge(ch, descSpoolUsed, float64(used))
-	gauge(ch, descSpoolLimit, float64(limit))
-	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
-		float64(m.Spool.Counters().EvictedBytes))
-
-	m.collectDisk(ch, "data", m.Config.DataDir)
-	if m.Config.Registry.Type == "embedded" {
-		m.collectDisk(ch, "registry", m.Config.Registry.Data)
-	}
-	if !m.Config.Witness() {
-		gauge(ch, descRegistryUp, boolToFloat(m.Checks.State().Err == nil))
-	}
-
+	m.collectStorage(ch)
 	m.collectCertificates(ch)
 
 	// If no backup was made, the Unix time is negative, so report 0.
@@ -215,34 +207,61 @@ func (m *Measures) collectOwn(ch chan<- prometheus.Metric) {
 	if keys := m.Node.TrustStatus(); keys.Version > 0 {
 		gauge(ch, descSigningKey, float64(keys.Ends.Unix()))
 	}
+	m.collectPending(ch)
 
+	ended, sent := m.Tracer.Counts()
+	counter(ch, descSpans, float64(ended))
+	counter(ch, descSpansSent, float64(sent))
+
+	gauge(ch, descTerm, float64(m.Node.Term()))
+	gauge(ch, descHasLeader, boolToFloat(m.Node.Roster().Root != ""))
+	m.collectDecisions(ch)
+}
+
+// collectStorage sends the metrics of the spool, the disks and the registry.
+func (m *Measures) collectStorage(ch chan<- prometheus.Metric) {
+	used, limit := m.Spool.Usage()
+	gauge(ch, descSpoolUsed, float64(used))
+	gauge(ch, descSpoolLimit, float64(limit))
+	counter(ch, descSpoolEvicted, float64(m.Spool.Counters().EvictedBytes))
+
+	m.collectDisk(ch, "data", m.Config.DataDir)
+	if m.Config.Registry.Type == "embedded" {
+		m.collectDisk(ch, "registry", m.Config.Registry.Data)
+	}
+	if !m.Config.Witness() {
+		gauge(ch, descRegistryUp, boolToFloat(m.Checks.State().Err == nil))
+	}
+}
+
+// collectPending sends the numbers of this site's pending refs by state, and of its unpublished pushes by cause.
+func (m *Measures) collectPending(ch chan<- prometheus.Metric) {
 	byState, unpublished := m.Refs.Counts()
+	for _, state := range pendingStates {
+		gauge(ch, descPending, float64(byState[state]), state)
+	}
+
 	byCause := map[string]int{}
 	for _, p := range unpublished {
 		byCause[cmp.Or(p.GetTrouble().GetCause(), "publishing")]++
 	}
-	for _, state := range pendingStates {
-		gauge(ch, descPending, float64(byState[state]), state)
-	}
 	for cause, n := range byCause {
 		gauge(ch, descUnpublished, float64(n), cause)
 	}
+}
 
-	ended, sent := m.Tracer.Counts()
-	ch <- prometheus.MustNewConstMetric(descSpans, prometheus.CounterValue, float64(ended))
-	ch <- prometheus.MustNewConstMetric(descSpansSent, prometheus.CounterValue, float64(sent))
-
-	gauge(ch, descTerm, float64(m.Node.Term()))
-	gauge(ch, descHasLeader, boolToFloat(m.Node.Roster().Root != ""))
-
-	// Export these counts only after the raft log is replayed. Before that they are too low, so a restart
-	// would end alerts.
-	if m.Config.Headquarters() && m.Node.Replayed() {
-		snap := m.Node.Catalog()
-		gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
-		gauge(ch, descExisting, float64(m.Existing.Images.Load()))
-		gauge(ch, descDeletions, float64(snap.CountDeletions((*catalogv1.Deletion).GetHeld)))
+// collectDecisions sends, at headquarters, the counts of what waits for a person's decision.
+func (m *Measures) collectDecisions(ch chan<- prometheus.Metric) {
+	// Until the raft log is replayed, the counts are too low, so a restart would end alerts.
+	if !m.Config.Headquarters() || !m.Node.Replayed() {
+		return
 	}
+
+	snap := m.Node.Catalog()
+	isHeld := func(d *catalogv1.Deletion) bool { return d.GetHeld() }
+	gauge(ch, descConflicts, float64(len(slices.Collect(snap.AllConflicts()))))
+	gauge(ch, descExisting, float64(m.Existing.Images.Load()))
+	gauge(ch, descDeletions, float64(snap.CountDeletions(isHeld)))
 }
 
 // collectCertificates sends the expiry times and the lifetimes of this agent's certificates.
@@ -297,6 +316,8 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 		gauge(ch, descSiteLag, float64(lag), group, site)
 		gauge(ch, descSiteLagTime, m.Overview.Overdue(report).Seconds(), group, site)
 		gauge(ch, descSiteLeft, float64(report.GetBytesLeft()), group, site)
+
+		// OpenRefs leaves out the accepted refs, but this metric includes them.
 		gauge(ch, descSitePending, float64(overview.OpenRefs(report)+report.GetPendingAccepted()), group, site)
 		gauge(ch, descSiteAccepted, float64(report.GetAcceptedMissing()), group, site, "missing")
 		gauge(ch, descSiteAccepted, float64(report.GetAcceptedChanged()), group, site, "changed")
@@ -306,10 +327,11 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 // collectProblems sends the metrics for the list of problems. Problems of refs and rollouts are only counted,
 // and get no label with their name, since their number has no limit.
 func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
-	counts := map[[4]string]int{} // by the labels of descProblems, in their order
+	type labels struct{ cause, severity, group, site string }
+	counts := map[labels]int{}
 	mayBeOffline := map[string]bool{}
 	for _, p := range problems {
-		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
+		counts[labels{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
 		// The severity Advice means that the group has been unreachable for no longer than its maxOffline
 		// allows.
 		if p.Cause == cause.Unreachable && p.Severity == problem.Advice {
@@ -322,8 +344,8 @@ func collectProblems(ch chan<- prometheus.Metric, problems []problem.Problem) {
 	for group := range mayBeOffline {
 		gauge(ch, descMayBeOffline, 1, group)
 	}
-	for labels, n := range counts {
-		gauge(ch, descProblems, float64(n), labels[:]...)
+	for l, n := range counts {
+		gauge(ch, descProblems, float64(n), l.cause, l.severity, l.group, l.site)
 	}
 }
 

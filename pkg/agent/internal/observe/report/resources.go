@@ -19,24 +19,12 @@ import (
 )
 
 // addResources adds to a report the free space of the disks, the state of the backups, everything that
-// expires, and the site's certificate authorities. The disks and the backups are read at most once in
-// diskInterval. At the same interval, it reloads the certificate files, unless the agent renews them itself.
+// expires, and the site's certificate authorities. What comes from the disks is read at most once in diskInterval.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	now := time.Now()
 	if now.Sub(r.measuredAt) >= diskInterval {
 		r.measuredAt = now
-		r.dataDisk = r.measureDisk(r.dataDisk, r.Config.DataDir)
-		if r.Config.Registry.Type == "embedded" {
-			r.registryDisk = r.measureDisk(r.registryDisk, r.Config.Registry.Data)
-		}
-
-		r.safekeeping = r.readSafekeeping()
-		r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
-		if r.Identity != nil && !r.Config.TLS.Renew {
-			// Reload the certificate files here. While all connections stay open, no TLS handshake would
-			// notice new files.
-			r.Identity.Refresh()
-		}
+		r.readDisks()
 	}
 
 	h.Disk = r.dataDisk
@@ -47,6 +35,23 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
 		h.CertificateRenews = r.Config.TLS.Renew && r.Issuer.Problem() == ""
 		h.Authorities = r.authorityKeys()
+	}
+}
+
+// readDisks measures the free space, reads the state of the backups, and reloads the certificate files.
+func (r *Health) readDisks() {
+	r.dataDisk = r.measureDisk(r.dataDisk, r.Config.DataDir)
+	if r.Config.Registry.Type == "embedded" {
+		r.registryDisk = r.measureDisk(r.registryDisk, r.Config.Registry.Data)
+	}
+
+	r.safekeeping = r.readSafekeeping()
+	r.backupFailure.Store(new(backup.RepeatedFailure(r.Config.DataDir)))
+
+	// Unless the agent renews its certificate itself, somebody may have replaced the files. While all connections
+	// stay open, no TLS handshake would notice that.
+	if r.Identity != nil && !r.Config.TLS.Renew {
+		r.Identity.Refresh()
 	}
 }
 
@@ -95,7 +100,7 @@ func steadyDisk(reported, measured *treev1.Disk, now time.Time) *treev1.Disk {
 
 	// If the disk is low on space, keep the time at which it became low, since a new time would cause a new
 	// report.
-	if notice.ReportedDisk(measured.GetFree(), measured.GetTotal()) != notice.None {
+	if isLow := notice.ReportedDisk(measured.GetFree(), measured.GetTotal()) != notice.None; isLow {
 		measured.LowSince = cmp.Or(reported.GetLowSince(), timestamppb.New(now))
 	}
 	return measured

@@ -23,7 +23,7 @@ type Tally struct {
 	bytesLeft int64
 	// toDeliver counts the refs that still have to be delivered.
 	toDeliver int64
-	// unpublished counts the refs that are, or may be, unpublished pushes or deletions.
+	// unpublished counts the refs that are, or may be, unpublished pushes or deletions: see tree.Unpublished.
 	unpublished int64
 	// acceptedMissing and acceptedChanged count the tags that are left missing or changed on purpose.
 	acceptedMissing, acceptedChanged int64
@@ -41,22 +41,29 @@ type Tally struct {
 // refSet maps the names of refs, as REPOSITORY:TAG, to their reports. It is sorted by name.
 type refSet = btree.Map[string, *treev1.PendingRef]
 
+func refName(p *treev1.PendingRef) string { return p.GetRepository() + ":" + p.GetTag() }
+
 // replace updates the tally when the report of a ref changes from previous to current. A nil report means that
 // the ref is synced. At most one of the two may be nil.
 func (t *Tally) replace(previous, current *treev1.PendingRef) {
 	t.count(previous, countOut)
 	t.count(current, countIn)
 
-	p := cmp.Or(current, previous)
-	ref := p.GetRepository() + ":" + p.GetTag()
-	t.drifted.set(ref, current, current.GetState() == refs.Drifted)
+	ref := refName(cmp.Or(current, previous))
+	t.drifted.remove(ref)
+	if current.GetState() == refs.Drifted {
+		t.drifted.add(ref, current)
+	}
 	t.replaceFailure(ref, previous, current)
 }
 
 // replaceFailure updates the causes under which a ref is listed as failing.
 func (t *Tally) replaceFailure(ref string, previous, current *treev1.PendingRef) {
-	lastingReport := t.failed.lastingFailure(ref)
-	t.failed.set(ref, current, isFailing(current))
+	lastingReport := t.failed.lastingFailure(ref) // read it before the ref is removed
+	t.failed.remove(ref)
+	if isFailing(current) {
+		t.failed.add(ref, current)
+	}
 
 	// A lasting failure is one that only a person can remove, such as a full quota. A later attempt may fail
 	// at an earlier step, for example at the link, although the quota is still full. So if the attempt got no
@@ -106,27 +113,19 @@ func (t *Tally) count(p *treev1.PendingRef, sign int64) {
 		return
 	}
 
-	updateSet := func(set *refSet) {
-		ref := p.GetRepository() + ":" + p.GetTag()
-		if sign > 0 {
-			set.Set(ref, p)
+	if set := t.setFor(p); set != nil {
+		if sign == countIn {
+			set.Set(refName(p), p)
 		} else {
-			set.Delete(ref)
+			set.Delete(refName(p))
 		}
-	}
-	state := p.GetState()
-	if state == refs.Unpublished {
-		updateSet(&t.publishing)
-	}
-	if state == refs.Waiting && causes.IsPullRule(p.GetTrouble()) {
-		updateSet(&t.forbidden)
 	}
 
 	t.bytesLeft += sign * p.GetBytesLeft()
 	if tree.Unpublished(p) {
 		t.unpublished += sign
 	}
-	switch state {
+	switch p.GetState() {
 	case refs.Accepted:
 		if isMissing := p.GetDigest() == ""; isMissing {
 			t.acceptedMissing += sign
@@ -134,25 +133,33 @@ func (t *Tally) count(p *treev1.PendingRef, sign int64) {
 			t.acceptedChanged += sign
 		}
 	case refs.Unpublished, refs.Drifted, refs.Held:
-	// No delivery is due in these states.
+		// No delivery is due in these states.
 	default:
 		t.toDeliver += sign
 	}
 }
 
+// setFor returns the one of the sets publishing and forbidden that lists a ref with the report p, or nil.
+func (t *Tally) setFor(p *treev1.PendingRef) *refSet {
+	switch {
+	case p.GetState() == refs.Unpublished:
+		return &t.publishing
+	case p.GetState() == refs.Waiting && causes.IsPullRule(p.GetTrouble()):
+		return &t.forbidden
+	}
+	return nil
+}
+
 // refsByCause groups refs by their exact causes. It contains no empty set.
 type refsByCause map[string]*refSet
 
-// set removes a ref from all causes. If isMember is true, it then adds the ref under the cause in p.
-func (b *refsByCause) set(ref string, p *treev1.PendingRef, isMember bool) {
-	for cause, refs := range *b {
-		refs.Delete(ref)
-		if refs.Len() == 0 {
-			delete(*b, cause)
+// remove removes a ref from all causes.
+func (b refsByCause) remove(ref string) {
+	for cause, set := range b {
+		set.Delete(ref)
+		if set.Len() == 0 {
+			delete(b, cause)
 		}
-	}
-	if isMember {
-		b.add(ref, p)
 	}
 }
 
