@@ -95,9 +95,10 @@ func (b *Backlog) recount() (classes []class, pending int) {
 
 		priority, _ := b.Refs.Priority(ref)
 		counts[priority]++
-		for _, t := range content {
-			for _, target := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
-				images[priority] = append(images[priority], image{target, ref.Repository})
+		for _, target := range content {
+			images[priority] = append(images[priority], image{target.Descriptor, ref.Repository})
+			for _, referrer := range target.Referrers {
+				images[priority] = append(images[priority], image{referrer, ref.Repository})
 			}
 		}
 	}
@@ -113,49 +114,61 @@ func (b *Backlog) recount() (classes []class, pending int) {
 
 // missingBytes estimates how many bytes of the given images this site lacks. It skips the blobs in seen, and
 // adds the blobs that it counts to seen.
-//
-// It reads only a sample: the images with the lowest digests. Digests are evenly distributed, so the sample is
-// fair, and it changes little between two counts.
-//
-// The result is the missing bytes of the sample, plus an estimate for each unread image. That estimate is the
-// average size of the blobs that an image of the sample shares with no other image.
 func (b *Backlog) missingBytes(images []image, seen map[string]bool) int64 {
 	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
 	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })
 
+	// Read only the images with the lowest digests. Digests are evenly distributed, so that sample is fair, and it
+	// changes little between two counts.
+	sample := b.readSample(images[:min(len(images), maxSampleImages)], seen)
+
+	// The shared blobs are probably counted already. So an unread image adds only what an average image of the sample
+	// shares with no other.
+	unsharedPerImage := sample.unsharedBytes / max(sample.numRead, 1)
+	numUnread := int64(len(images)) - sample.numRead
+	return sample.bytes + unsharedPerImage*numUnread
+}
+
+// sampleSize is what the manifests of some images reveal about their missing bytes.
+type sampleSize struct {
+	numRead       int64 // the images whose manifests could be read
+	bytes         int64 // the missing bytes of their blobs, each counted once
+	unsharedBytes int64 // the part of bytes that is in blobs which only one image has
+}
+
+// readSample adds up the missing bytes of the images' blobs. It skips the blobs in seen, and adds the others to seen.
+func (b *Backlog) readSample(images []image, seen map[string]bool) (size sampleSize) {
 	readStored := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := b.Store.Manifest(digest)
 		return registry.Manifest(m), err
 	}
 
-	var bytes, uniqueBytes, numRead int64
-	uniqueBlobs := map[string]int64{} // the missing bytes of each blob that only one image has so far
-	for _, image := range images[:min(len(images), maxSampleImages)] {
+	unshared := map[string]int64{} // the missing bytes of each blob that only one image has so far
+	for _, image := range images {
 		// The closure lists all manifests and blobs of the image, for the platforms that this site fetches.
 		closure, err := b.Desired.Platforms.Survey(context.Background(), readStored, image.Descriptor)
 		if err != nil {
-			continue // the image's manifests have not arrived yet, so its size is estimated
+			continue // the image's manifests have not arrived yet, so it counts as unread
 		}
 
-		numRead++
+		size.numRead++
 		for _, blob := range closure.Blobs {
 			digest := blob.GetDigest()
 			if seen[digest] {
-				delete(uniqueBlobs, digest)
+				delete(unshared, digest)
 				continue
 			}
 			seen[digest] = true
-			uniqueBlobs[digest] = b.missingBlobBytes(image.repository, blob)
-			bytes += uniqueBlobs[digest]
+			missing := b.missingBlobBytes(image.repository, blob)
+			unshared[digest] = missing
+			size.bytes += missing
 		}
 	}
 
-	for _, n := range uniqueBlobs {
-		uniqueBytes += n
+	for _, missing := range unshared {
+		size.unsharedBytes += missing
 	}
-	uniqueBytesPerImage := uniqueBytes / max(numRead, 1)
-	numUnread := int64(len(images)) - numRead
-	return bytes + uniqueBytesPerImage*numUnread
+	return size
 }
 
 // missingBlobBytes returns the number of a blob's bytes that are neither in the registry nor in the spool, and

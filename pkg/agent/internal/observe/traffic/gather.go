@@ -56,6 +56,7 @@ func (s *Site) Merge(
 			continue
 		}
 
+		// Only this site's own group comes in parts. The leaders of the groups below have added theirs up already.
 		var link *adminv1.Link
 		switch {
 		case group == s.Config.Group && slices.ContainsFunc(parts[group], hasFigures):
@@ -79,7 +80,7 @@ func (s *Site) Merge(
 func hasFigures(l *adminv1.Link) bool { return l.GetUnknown() == "" }
 
 // bestAnswer returns the first of a group's answers that has figures, or else its first answer. There can be
-// several answers if the group has moved to a fallback parent.
+// several answers if the group has moved to a fallback parent, which is a group further up.
 func bestAnswer(answers []*adminv1.Link) *adminv1.Link {
 	for _, link := range answers {
 		if hasFigures(link) {
@@ -96,52 +97,60 @@ func bestAnswer(answers []*adminv1.Link) *adminv1.Link {
 // that fetches content over the link. A sum of backlogs would be too large, since a blob crosses the link only
 // once, however many members lack it.
 func sumParts(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *adminv1.Link {
-	// Add the other parts to the carrier's part, or to the leader's part if no part has the field Carrier set.
+	// Start from the carrier's part, which has the field Carrier set. Without one, start from the leader's.
 	sum := parts[0]
 	for _, part := range parts {
 		if part.GetCarrier() != "" {
 			sum = part
 		}
 	}
-
 	for _, part := range parts {
-		if part == sum {
-			continue
-		}
-		sum.Rate += part.GetRate()
-		sum.BytesToday += part.GetBytesToday()
-		sum.BytesMonth += part.GetBytesMonth()
-		sum.SavedToday += part.GetSavedToday()
-		sum.SavedMonth += part.GetSavedMonth()
-
-		// The total of the last month is known only if it is known for every member.
-		if sum.BytesLastMonth == nil || part.BytesLastMonth == nil {
-			sum.BytesLastMonth = nil
-			sum.SavedLastMonth = 0
-		} else {
-			sum.BytesLastMonth = new(sum.GetBytesLastMonth() + part.GetBytesLastMonth())
-			sum.SavedLastMonth += part.GetSavedLastMonth()
-		}
-
-		// Match the samples by their start, because the members' clocks may be in different quarters of an hour.
-		for _, sample := range part.GetDay() {
-			i := slices.IndexFunc(sum.GetDay(), func(other *adminv1.LinkSample) bool {
-				return other.GetStart().GetSeconds() == sample.GetStart().GetSeconds()
-			})
-			if i >= 0 {
-				sum.Day[i].Bytes += sample.GetBytes()
-			}
+		if part != sum {
+			addCounts(sum, part)
+			addSamples(sum.GetDay(), part.GetDay())
 		}
 	}
 
 	// If the carrier has not answered, mark the figures as unknown.
-	lacksCarrierPart := carrier != "" && sum.GetCarrier() == ""
-	for _, a := range absent {
-		if lacksCarrierPart && a.GetSite() == carrier {
-			sum.Unknown = carrier + ": " + a.GetReason()
+	if lacksCarrierPart := carrier != "" && sum.GetCarrier() == ""; lacksCarrierPart {
+		for _, a := range absent {
+			if a.GetSite() == carrier {
+				sum.Unknown = carrier + ": " + a.GetReason()
+			}
 		}
 	}
 	return sum
+}
+
+// addCounts adds the rate and the bytes of a member's part to sum.
+func addCounts(sum, part *adminv1.Link) {
+	sum.Rate += part.GetRate()
+	sum.BytesToday += part.GetBytesToday()
+	sum.BytesMonth += part.GetBytesMonth()
+	sum.SavedToday += part.GetSavedToday()
+	sum.SavedMonth += part.GetSavedMonth()
+
+	// The total of the last month is known only if it is known for every member.
+	if sum.BytesLastMonth == nil || part.BytesLastMonth == nil {
+		sum.BytesLastMonth = nil
+		sum.SavedLastMonth = 0
+		return
+	}
+	sum.BytesLastMonth = new(sum.GetBytesLastMonth() + part.GetBytesLastMonth())
+	sum.SavedLastMonth += part.GetSavedLastMonth()
+}
+
+// addSamples adds the bytes of a member's samples to sums. It matches the samples by their start, because the
+// members' clocks may be in different quarters of an hour.
+func addSamples(sums, samples []*adminv1.LinkSample) {
+	for _, sample := range samples {
+		i := slices.IndexFunc(sums, func(sum *adminv1.LinkSample) bool {
+			return sum.GetStart().GetSeconds() == sample.GetStart().GetSeconds()
+		})
+		if i >= 0 {
+			sums[i].Bytes += sample.GetBytes()
+		}
+	}
 }
 
 // whyUnknown returns why a group has not answered. It returns the first of these that exists:
@@ -182,6 +191,22 @@ type question struct {
 	day bool
 }
 
+// entryFor returns the entry for a question. It adds an empty one if there is none.
+func (c *answerCache) entryFor(q question) *cachedAnswer {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if entry := c.last[q]; entry != nil {
+		return entry
+	}
+
+	// Start with an empty cache at the first call, and whenever the cache is full.
+	if c.last == nil || len(c.last) >= maxQuestions {
+		c.last = map[question]*cachedAnswer{}
+	}
+	c.last[q] = new(cachedAnswer)
+	return c.last[q]
+}
+
 // cachedAnswer is the last answer to a question.
 type cachedAnswer struct {
 	// refreshLock guards the other fields. It is held while the sites are asked, so that other callers wait
@@ -196,20 +221,7 @@ type cachedAnswer struct {
 func (s *Site) CachedAnswer(
 	ctx context.Context, req *adminv1.LinksRequest, ask func() *adminv1.LinksResponse,
 ) (*adminv1.LinksResponse, error) {
-	q := question{req.GetGroup(), req.GetDay()}
-
-	s.cache.mu.Lock()
-	entry := s.cache.last[q]
-	if entry == nil {
-		entry = new(cachedAnswer)
-		// Start with an empty cache at the first call, and whenever the cache is full.
-		if s.cache.last == nil || len(s.cache.last) >= maxQuestions {
-			s.cache.last = map[question]*cachedAnswer{}
-		}
-		s.cache.last[q] = entry
-	}
-	s.cache.mu.Unlock()
-
+	entry := s.cache.entryFor(question{req.GetGroup(), req.GetDay()})
 	if err := entry.refreshLock.Lock(ctx); err != nil {
 		return nil, err
 	}

@@ -85,11 +85,7 @@ func OpenMeter(e *env.Env, store Values, logger *slog.Logger) (*Meter, error) {
 
 	m := &Meter{env: e, store: store, days: map[int64]*day{}, unsaved: map[int64]bool{}}
 	for key, value := range values {
-		n, err := strconv.ParseInt(key, 10, 64)
-		d := new(day)
-		if err == nil {
-			err = json.Unmarshal(value, d)
-		}
+		n, d, err := parseDay(key, value)
 		if err != nil {
 			logger.Warn("the stored byte counts of one day are damaged, and are left out", "error", err)
 			continue
@@ -97,6 +93,16 @@ func OpenMeter(e *env.Env, store Values, logger *slog.Logger) (*Meter, error) {
 		m.days[n] = d
 	}
 	return m, nil
+}
+
+// parseDay decodes a stored day. key is its number n, without dayPrefix.
+func parseDay(key string, value []byte) (n int64, d *day, err error) {
+	n, err = strconv.ParseInt(key, 10, 64)
+	if err != nil {
+		return 0, nil, err
+	}
+	d = new(day)
+	return n, d, json.Unmarshal(value, d)
 }
 
 // dayAndQuarter returns the number n of the day that contains t, counted from 1970, and the index i of the
@@ -113,20 +119,28 @@ func (m *Meter) dayForUpdate(t time.Time) (*day, int64) {
 
 	if m.days[n] == nil {
 		if len(m.days) >= maxDays {
-			// Remove the day that is farthest from t. It may be in the future, if the clock was wrong earlier.
-			kept := slices.Sorted(maps.Keys(m.days))
-			farthest := kept[0]
-			if last := kept[len(kept)-1]; last-n > n-farthest {
-				farthest = last
-			}
-			delete(m.days, farthest)
-			m.unsaved[farthest] = true
+			m.dropFarthestFrom(n)
 		}
 		m.days[n] = &day{Long: true}
 	}
 
 	m.unsaved[n] = true
 	return m.days[n], i
+}
+
+// dropFarthestFrom removes the day that is farthest from the day with the number n. That is usually the earliest
+// day. But it may be in the future, if the clock was wrong before. m.mu must be held.
+func (m *Meter) dropFarthestFrom(n int64) {
+	kept := slices.Sorted(maps.Keys(m.days))
+	earliest := kept[0]
+	latest := kept[len(kept)-1]
+
+	farthest := earliest
+	if latest-n > n-earliest {
+		farthest = latest
+	}
+	delete(m.days, farthest)
+	m.unsaved[farthest] = true
 }
 
 // add counts the bytes that were received and sent at the time now.
@@ -138,7 +152,7 @@ func (m *Meter) add(now time.Time, in, out int) {
 	d.Out[i] += int64(out)
 
 	r := &m.recent[uint64(now.Unix())%uint64(len(m.recent))]
-	if r.second != now.Unix() {
+	if r.second != now.Unix() { // the slot still has an earlier second
 		r.second = now.Unix()
 		r.bytes = 0
 	}
@@ -206,6 +220,7 @@ func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
 		return nil, 0
 	}
 
+	// At the last second of that month, its totals are complete.
 	end := begin.AddDate(0, 1, 0).Add(-time.Second)
 	_, total := m.totals(end)
 	_, saved = m.savings(end)
@@ -253,29 +268,38 @@ func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, m
 
 // save stores the days that have changed. If that fails, the next call tries them again.
 func (m *Meter) save() error {
+	numbers, values := m.takeUnsaved()
+	if len(values) == 0 {
+		return nil
+	}
+
+	// m.mu is not held during the write, so that a slow disk does not delay the connections.
+	if err := m.store.PutValues(values); err != nil {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		maps.Copy(m.unsaved, numbers)
+		return err
+	}
+	return nil
+}
+
+// takeUnsaved marks all days as saved. It returns the numbers of those that were not, and the values to store for
+// them, by key.
+func (m *Meter) takeUnsaved() (numbers map[int64]bool, values map[string][]byte) {
 	m.mu.Lock()
-	unsaved := m.unsaved
-	values := map[string][]byte{}
+	defer m.mu.Unlock()
+
+	numbers = m.unsaved
 	m.unsaved = map[int64]bool{}
-	for n := range unsaved {
+	values = map[string][]byte{}
+	for n := range numbers {
 		var value []byte // nil removes the day
 		if d := m.days[n]; d != nil {
 			value, _ = json.Marshal(d) // this can't fail for a day
 		}
 		values[dayPrefix+strconv.FormatInt(n, 10)] = value
 	}
-	m.mu.Unlock()
-
-	if len(values) == 0 {
-		return nil
-	}
-	err := m.store.PutValues(values)
-	if err != nil {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		maps.Copy(m.unsaved, unsaved)
-	}
-	return err
+	return numbers, values
 }
 
 // Count wraps a connection so that its bytes are counted, unless it leads to a member of this group. A member

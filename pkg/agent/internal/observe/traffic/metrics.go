@@ -36,48 +36,56 @@ func (s *Site) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (s *Site) Collect(ch chan<- prometheus.Metric) {
-	if !s.Node.Replayed() { // the budget and its time zone are not known yet
-		return
-	}
-
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+	if !s.Node.Replayed() {
+		return // the budget and its time zone are not known until the raft log is replayed
 	}
 
 	link := s.OwnLink(false /* withSamples */)
-	budgetByLink := map[string]*adminv1.LinkBudget{"parent": link.GetBudget(), "children": link.GetChildren()}
-	for name, b := range budgetByLink {
-		switch {
-		case b == nil:
-			// The link has no budget.
-		case b.GetRate() < 0:
-			// A negative rate means that there is no limit now.
-			gauge(descBudget, math.Inf(1), name)
-		default:
-			gauge(descBudget, float64(b.GetRate())/bitsPerByte, name)
-		}
-		if t := b.GetNextChange(); t != nil {
-			gauge(descChange, float64(t.GetSeconds()), name)
-		}
+	collectBudget(ch, "parent", link.GetBudget())
+	collectBudget(ch, "children", link.GetChildren())
+	if link.GetParent() == "" {
+		return // headquarters has no link to a parent
 	}
 
-	// Headquarters has no link to a parent.
-	if link.GetParent() == "" {
+	gauge(ch, descRate, float64(link.GetRate())/bitsPerByte)
+	gauge(ch, descUsed, float64(link.GetBytesToday()), "today")
+	gauge(ch, descUsed, float64(link.GetBytesMonth()), "month")
+	collectBacklog(ch, link.GetBacklog())
+}
+
+// collectBudget sends the metrics of a link's budget, with name as their label. b is nil if the link has no budget.
+func collectBudget(ch chan<- prometheus.Metric, name string, b *adminv1.LinkBudget) {
+	if b == nil {
 		return
 	}
-	gauge(descRate, float64(link.GetRate())/bitsPerByte)
-	gauge(descUsed, float64(link.GetBytesToday()), "today")
-	gauge(descUsed, float64(link.GetBytesMonth()), "month")
 
+	bytesPerSecond := float64(b.GetRate()) / bitsPerByte
+	if isUnlimited := b.GetRate() < 0; isUnlimited {
+		bytesPerSecond = math.Inf(1)
+	}
+	gauge(ch, descBudget, bytesPerSecond, name)
+	if t := b.GetNextChange(); t != nil {
+		gauge(ch, descChange, float64(t.GetSeconds()), name)
+	}
+}
+
+// collectBacklog sends the backlog of each priority. A priority that is not in the list has 0 bytes.
+func collectBacklog(ch chan<- prometheus.Metric, backlog []*adminv1.LinkBacklog) {
 	classes := map[transferv1.Priority]*adminv1.LinkBacklog{}
-	for _, c := range link.GetBacklog() {
+	for _, c := range backlog {
 		classes[c.GetPriority()] = c
 	}
+
 	for p := transferv1.Priority_PRIORITY_BACKLOG; p <= transferv1.Priority_PRIORITY_URGENT; p++ {
 		name := strings.ToLower(strings.TrimPrefix(p.String(), "PRIORITY_"))
-		gauge(descBacklog, float64(classes[p].GetBytes()), name)
+		gauge(ch, descBacklog, float64(classes[p].GetBytes()), name)
 		if t := classes[p].GetDoneAt(); t != nil {
-			gauge(descDone, float64(t.GetSeconds()), name)
+			gauge(ch, descDone, float64(t.GetSeconds()), name)
 		}
 	}
+}
+
+// gauge sends the value of a gauge.
+func gauge(ch chan<- prometheus.Metric, d *prometheus.Desc, v float64, labels ...string) {
+	ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 }

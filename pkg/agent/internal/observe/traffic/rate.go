@@ -43,7 +43,7 @@ func (r *StoredRate) save() error {
 	rate, age := r.Fetcher.Measurement()
 	m := measurement{rate, r.Env.Now().Add(-age)}
 	if rate == 0 {
-		return nil
+		return nil // nothing was measured yet
 	}
 
 	change := rate - r.stored.BytesPerSecond

@@ -59,26 +59,33 @@ type Site struct {
 // Run records the current limit every minute, and regularly stores the counts, until ctx ends. It stores them
 // once more before it returns.
 func (s *Site) Run(ctx context.Context) {
-	for minutes, alive := 1, true; alive; minutes++ {
-		alive = wait.Sleep(ctx, time.Minute)
+	for minutes := 1; wait.Sleep(ctx, time.Minute); minutes++ {
+		s.recordRates()
+		if minutes%saveMinutes == 0 {
+			s.saveCounts()
+		}
+	}
 
-		now := s.Env.Now()
-		// The budget is not known until the raft log has been replayed.
-		if s.Node.Replayed() {
-			s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
-		}
-		if err := s.StoredRate.save(); err != nil {
-			// Debug is enough: if the disk fails, storing the byte counts below logs a warning.
-			s.Logger.Debug("the rate of the link was not stored", "error", err)
-		}
+	s.recordRates()
+	s.saveCounts()
+}
 
-		// Store the counts every saveMinutes minutes, and when ctx has ended.
-		if alive && minutes%saveMinutes != 0 {
-			continue
-		}
-		if err := s.Meter.save(); err != nil {
-			s.Logger.Warn("the byte counts of the link were not stored", "error", err)
-		}
+// recordRates notes the rate that is allowed now, and stores the rate that was measured.
+func (s *Site) recordRates() {
+	now := s.Env.Now()
+	// The budget is not known until the raft log has been replayed.
+	if s.Node.Replayed() {
+		s.Meter.noteLimit(now, s.currentLimit().rates().At(now))
+	}
+	if err := s.StoredRate.save(); err != nil {
+		// Debug is enough: if the disk fails, saveCounts logs a warning.
+		s.Logger.Debug("the rate of the link was not stored", "error", err)
+	}
+}
+
+func (s *Site) saveCounts() {
+	if err := s.Meter.save(); err != nil {
+		s.Logger.Warn("the byte counts of the link were not stored", "error", err)
 	}
 }
 
@@ -107,6 +114,9 @@ func (s *Site) currentLimit() linkLimit {
 	return l
 }
 
+// hasBudget reports whether a budget of headquarters applies to the group. Its schedules then have a time zone.
+func (l linkLimit) hasBudget() bool { return l.budget.Name != "" }
+
 // rates returns the allowed rate over time, which follows from the schedule and the configured limit.
 func (l linkLimit) rates() budget.Series {
 	return budget.Series{l.schedule, budget.Always(cmp.Or(l.configured, budget.Unlimited))}
@@ -115,7 +125,7 @@ func (l linkLimit) rates() budget.Series {
 // describe returns the limit that applies now, and its next change. It returns nil if the link is never
 // limited.
 func (l linkLimit) describe(now time.Time) *adminv1.LinkBudget {
-	overridden := l.schedule.IsOverridden(now)
+	overridden := l.schedule.IsOverridden(now) // a person has set another rate for a while
 	if len(l.schedule.Periods) == 0 && !overridden && l.configured == 0 {
 		return nil
 	}
@@ -145,10 +155,10 @@ func (l linkLimit) link(group string, now time.Time) *adminv1.Link {
 		Children: childrenLimit.describe(now),
 	}
 
-	if link.Parent != "" {
+	if hasParent := link.Parent != ""; hasParent {
 		link.Budget = l.describe(now)
 	}
-	if l.budget.Name != "" {
+	if l.hasBudget() {
 		link.Timezone = l.schedule.Zone.String()
 	}
 	return link
@@ -171,7 +181,7 @@ func (s *Site) OwnLink(withSamples bool) *adminv1.Link {
 	}
 
 	// Days and months are counted in the time zone of the budget, if there is a budget.
-	if limit.budget.Name != "" {
+	if limit.hasBudget() {
 		now = now.In(limit.schedule.Zone)
 	} else {
 		link.Timezone, _ = now.Zone()
@@ -229,20 +239,22 @@ func (l linkLimit) estimate(link *adminv1.Link, now time.Time) {
 // samples returns the received bytes and the limit for each quarter of an hour in the last 24 hours, including
 // the current quarter.
 func (s *Site) samples(l linkLimit, now time.Time) (day []*adminv1.LinkSample) {
-	current := l.rates().At(now)
-
-	// For an earlier quarter without a recorded limit, use the schedule alone, since it is not known when an
-	// override began.
-	l.schedule.Override = nil
+	withoutOverride := l
+	withoutOverride.schedule.Override = nil
 
 	first := now.Truncate(quarter).Add(quarter - 24*time.Hour)
 	for t := first; !t.After(now); t = t.Add(quarter) {
-		in, _, noted := s.Meter.countsAt(t)
-		sample := &adminv1.LinkSample{Start: timestamppb.New(t), Bytes: in, Budget: l.rates().At(t)}
-		if noted != nil {
-			sample.Budget = *noted
-		} else if now.Sub(t) < quarter {
-			sample.Budget = current
+		in, _, recordedLimit := s.Meter.countsAt(t)
+		sample := &adminv1.LinkSample{Start: timestamppb.New(t), Bytes: in}
+		isCurrentQuarter := now.Sub(t) < quarter
+		switch {
+		case recordedLimit != nil:
+			sample.Budget = *recordedLimit
+		case isCurrentQuarter:
+			sample.Budget = l.rates().At(now)
+		default:
+			// It is not known when an override began, so it does not count for the past.
+			sample.Budget = withoutOverride.rates().At(t)
 		}
 		day = append(day, sample)
 	}
