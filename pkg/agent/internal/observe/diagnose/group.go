@@ -115,8 +115,8 @@ func (d *Doctor) checkEpoch() Check {
 		return Fail(name, problem, fix)
 	}
 
-	// A suspended headquarters has lost its data, is being restored, or was replaced. So another history below is
-	// not the fault of that group.
+	// No group is listed while this headquarters is suspended: it has lost its data, is being restored, or was
+	// replaced. The site's own condition reports that.
 	var divergedGroups []string
 	for _, g := range d.Node.Health().Groups {
 		if d.Node.HasOtherHistory(g) && !d.Node.Suspended() {
