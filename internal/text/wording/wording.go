@@ -226,10 +226,12 @@ func removeRepetitions(text string) string { return mergeEqualNeighbors(dropRepe
 // dropRepeatedEnd drops the end of a text if it repeats what precedes it: "dial: refused; refused" becomes
 // "dial: refused".
 func dropRepeatedEnd(text string) string {
-	parts := strings.Split(text, partSeparator)
-	for i := 1; i < len(parts); i++ {
-		head := strings.Join(parts[:i], partSeparator)
-		tail := strings.Join(parts[i:], partSeparator)
+	for i := range text {
+		tail, isAtSeparator := strings.CutPrefix(text[i:], partSeparator)
+		if !isAtSeparator {
+			continue
+		}
+		head := text[:i]
 		if head == tail || strings.HasSuffix(head, " "+tail) {
 			return head
 		}
