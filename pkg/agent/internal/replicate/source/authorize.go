@@ -89,7 +89,7 @@ func (srv *Server) Authorize(
 
 	// Find the target among the images of the record, the images that frozen groups still serve, and the
 	// referrers of former images.
-	target := cmp.Or(srv.recent.targetOf(rec, purpose.GetRoot()), frozenTarget(snap, ref, purpose.GetRoot()))
+	target := cmp.Or(srv.recent.findAndRemember(rec, purpose.GetRoot()), frozenTarget(snap, ref, purpose.GetRoot()))
 	if target == nil && srv.mayNeedFormerImages(snap, sameGroup) {
 		var err error
 		target, err = srv.formerReferrer(ctx, snap, rec, purpose.GetRoot(), findElsewhere)

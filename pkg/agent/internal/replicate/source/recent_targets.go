@@ -20,11 +20,11 @@ type recentTargets struct {
 	targets lru.Cache[string, struct{}] // by ref and digest
 }
 
-// targetOf returns the descriptor of the record's image, former image or referrer with the given digest, or
+// findAndRemember returns the descriptor of the record's image, former image or referrer with the given digest, or
 // nil if there is none. Unlike the function targetOf, it also finds a former image that has dropped out of the
 // record's history while a site was reading it. It remembers each target that it returns, unless the tag is
 // deleted.
-func (r *recentTargets) targetOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
+func (r *recentTargets) findAndRemember(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	target := targetOf(rec, digest)
 	if rec == nil || catalog.Tombstone(rec) {
 		return target
