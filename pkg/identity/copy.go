@@ -68,20 +68,24 @@ func parseAuthority(e *env.Env, f AuthorityFiles, trustDomain string, changed ti
 // interruption, the directory contains either the old or the new authority. To find out which, load it and
 // compare Changed.
 func (a *Authority) Write(dir string) error {
-	f, err := a.Files()
-	if err == nil {
-		err = os.MkdirAll(dir, 0o700)
-	}
-	if err == nil {
-		err = replaceRetired(dir, f.Retired)
-	}
-	if err == nil {
-		err = replaceCA(dir, f.Certificates, f.Key, a.changedAt)
-	}
-	if err != nil {
+	if err := a.writeFiles(dir); err != nil {
 		return fmt.Errorf("writing authority: %w", err)
 	}
 	return nil
+}
+
+func (a *Authority) writeFiles(dir string) error {
+	f, err := a.Files()
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if err := replaceRetired(dir, f.Retired); err != nil {
+		return err
+	}
+	return replaceCA(dir, f.Certificates, f.Key, a.changedAt)
 }
 
 // ReplacedBy reports whether the authority with the key ID key is a successor of a. As proof, certs must

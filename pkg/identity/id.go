@@ -33,22 +33,17 @@ func (id ID) IsUser() bool { return id.User != "" }
 // String returns the path of the SPIFFE ID without the leading slash, such as group/hq/site/hq-a, or "" for
 // the zero ID.
 func (id ID) String() string {
-	var b strings.Builder
+	var parts []string
 	if id.Group != "" {
-		b.WriteString("group/" + id.Group)
+		parts = append(parts, "group", id.Group)
 	}
-
-	kinds := []struct{ kind, name string }{{"site", id.Site}, {"user", id.User}}
-	for _, part := range kinds {
-		if part.name == "" {
-			continue
-		}
-		if b.Len() > 0 {
-			b.WriteByte('/')
-		}
-		b.WriteString(part.kind + "/" + part.name)
+	if id.Site != "" {
+		parts = append(parts, "site", id.Site)
 	}
-	return b.String()
+	if id.User != "" {
+		parts = append(parts, "user", id.User)
+	}
+	return strings.Join(parts, "/")
 }
 
 // Validate returns an error that wraps ErrID if the ID is not valid.

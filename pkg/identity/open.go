@@ -43,19 +43,16 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 // are called pinned. The server's certificate must come from a pinned authority, and have an ID that allow
 // accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
-	var machineClock *env.Env // nil
-	return openClientTLS(machineClock, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
-		return pinnedBundle(chain, sums)
-	})
+	bundleFor := func(chain []*x509.Certificate) (*x509bundle.Bundle, error) { return pinnedBundle(chain, sums) }
+	return openClientTLS(nil /* env: the machine's clock */, protocol, allow, bundleFor)
 }
 
 // OpenClientTLS returns the TLS configuration of a client that presents no certificate, because its
 // certificate has expired. It verifies the server against the authorities of this Source, and the server's ID
 // with allow.
 func (s *Source) OpenClientTLS(protocol string, allow func(ID) error) *tls.Config {
-	return openClientTLS(s.files.Env, protocol, allow, func([]*x509.Certificate) (*x509bundle.Bundle, error) {
-		return s.refreshed().bundle, nil
-	})
+	bundleFor := func([]*x509.Certificate) (*x509bundle.Bundle, error) { return s.refreshed().bundle, nil }
+	return openClientTLS(s.files.Env, protocol, allow, bundleFor)
 }
 
 // VerifyPinned verifies the first certificate of chain, and returns its ID and trust domain. The certificate
@@ -66,12 +63,13 @@ func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain 
 		return ID{}, "", err
 	}
 
-	// The callback accepts every ID. It only records the ID, which verifyPeer does not return.
-	var machineClock *env.Env // nil
-	err = verifyPeer(machineClock, tls.ConnectionState{PeerCertificates: chain}, bundle, func(verified ID) error {
+	// verifyPeer does not return the ID, but passes it to its callback once the certificate is verified.
+	recordID := func(verified ID) error {
 		id = verified
 		return nil
-	})
+	}
+	state := tls.ConnectionState{PeerCertificates: chain}
+	err = verifyPeer(nil /* env: the machine's clock */, state, bundle, recordID)
 	return id, bundle.TrustDomain().Name(), err
 }
 

@@ -30,7 +30,7 @@ func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	ttl := max(DefaultTTL, site.NotAfter.Sub(now))
-	return signLeaf(a.authority, template, site.PublicKey, now, now, now.Add(ttl))
+	return signLeaf(a.authority, template, site.PublicKey, now /* issuedAt */, now, now.Add(ttl))
 }
 
 // RegistryCertificate returns the certificate that the site's registry presents to its clients. That is the
@@ -78,12 +78,7 @@ func (l *loadedIdentity) parseRegistryCert(content []byte) *tls.Certificate {
 		return nil
 	}
 
-	hasSignedBoth := func(ca *x509.Certificate) bool {
-		return site.CheckSignatureFrom(ca) == nil && cert.CheckSignatureFrom(ca) == nil
-	}
-	// This can't fail, since the chain was parsed when it was loaded.
-	intermediates, _ := x509.ParseCertificates(slices.Concat(l.cert.Certificate[1:]...))
-	if !slices.ContainsFunc(append(intermediates, l.bundle.X509Authorities()...), hasSignedBoth) {
+	if !l.hasSameIssuer(cert) {
 		return nil
 	}
 
@@ -92,4 +87,17 @@ func (l *loadedIdentity) parseRegistryCert(content []byte) *tls.Certificate {
 		PrivateKey:  l.cert.PrivateKey,
 		Leaf:        cert,
 	}
+}
+
+// hasSameIssuer reports whether one authority has signed both cert and the site's certificate. That may be a
+// trusted authority, or an intermediate one from the site's chain.
+func (l *loadedIdentity) hasSameIssuer(cert *x509.Certificate) bool {
+	// This can't fail, since the chain was parsed when it was loaded.
+	intermediates, _ := x509.ParseCertificates(slices.Concat(l.cert.Certificate[1:]...))
+	for _, ca := range append(intermediates, l.bundle.X509Authorities()...) {
+		if l.cert.Leaf.CheckSignatureFrom(ca) == nil && cert.CheckSignatureFrom(ca) == nil {
+			return true
+		}
+	}
+	return false
 }

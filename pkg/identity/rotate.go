@@ -51,6 +51,8 @@ func RotateCA(dir string) error {
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
+
+	// The second certificate ends with the authority that signs it.
 	tmpl.NotAfter = old.cert.NotAfter
 	// Both authorities have the same name, so package x509 would not set this field itself.
 	tmpl.AuthorityKeyId = old.cert.SubjectKeyId
@@ -117,8 +119,15 @@ func RetireCA(dir string, leaked bool) error {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
 
-	isOld := func(c *x509.Certificate) bool { return !c.Equal(ca.cert) && isSelfSigned(c) }
-	old := slices.DeleteFunc(slices.Clone(ca.certs), func(c *x509.Certificate) bool { return !isOld(c) })
+	// Only self-signed certificates are trusted, so only they are retired. The others stay in ca.crt.
+	var old, remaining []*x509.Certificate
+	for _, c := range ca.certs {
+		if !c.Equal(ca.cert) && isSelfSigned(c) {
+			old = append(old, c)
+		} else {
+			remaining = append(remaining, c)
+		}
+	}
 	if len(old) == 0 {
 		return fmt.Errorf("retiring CA: %s has no authority but the current one", dir)
 	}
@@ -136,8 +145,8 @@ func RetireCA(dir string, leaked bool) error {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
 
-	remaining := EncodePEM(slices.DeleteFunc(ca.certs, isOld))
-	if err := atomicfile.ReplaceAsOf(filepath.Join(dir, CACertFile), remaining, 0o644, changeTime(dir)); err != nil {
+	certFile := filepath.Join(dir, CACertFile)
+	if err := atomicfile.ReplaceAsOf(certFile, EncodePEM(remaining), 0o644, changeTime(dir)); err != nil {
 		return fmt.Errorf("retiring CA: %w", err)
 	}
 	return nil

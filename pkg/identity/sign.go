@@ -67,9 +67,10 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 		return ID{}, err
 	}
 
-	algorithm := x509.ECDSAWithSHA256
+	var algorithm x509.SignatureAlgorithm
 	switch chain[0].PublicKey.(type) {
 	case *ecdsa.PublicKey:
+		algorithm = x509.ECDSAWithSHA256
 	case *rsa.PublicKey:
 		algorithm = x509.SHA256WithRSA
 	case ed25519.PublicKey:

@@ -183,9 +183,8 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	if err != nil {
 		return fmt.Errorf("renewing certificate: %w", err)
 	}
-	publicKey, ok := chain[0].PublicKey.(interface{ Equal(crypto.PublicKey) bool })
 	isSameName := id == s.loaded.id && trustDomain == s.loaded.trustDomain.Name()
-	if !isSameName || !ok || !publicKey.Equal(s.loaded.cert.Leaf.PublicKey) {
+	if !isSameName || !haveSameKey(chain[0], s.loaded.cert.Leaf) {
 		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, trustDomain)
 	}
 
@@ -200,25 +199,30 @@ func (s *Source) Renew(chain, received []*x509.Certificate) error {
 	}
 
 	// Write the certificate first. It is valid with the old and the new authorities, so the files always match.
-	updates := []struct {
-		path  string
-		certs []*x509.Certificate
-	}{
-		{s.files.Cert, chain},
-		{s.files.CA, adopted},
+	if err := replaceCertFile(s.files.Cert, chain); err != nil {
+		return fmt.Errorf("renewing certificate: %w", err)
 	}
-	for _, f := range updates {
-		fi, err := os.Stat(f.path)
-		if err == nil {
-			err = writeFile(f.path, EncodePEM(f.certs), fi.Mode().Perm())
-		}
-		if err != nil {
-			return fmt.Errorf("renewing certificate: %w", err)
-		}
+	if err := replaceCertFile(s.files.CA, adopted); err != nil {
+		return fmt.Errorf("renewing certificate: %w", err)
 	}
 
 	_, err = s.reload()
 	return err
+}
+
+// haveSameKey reports whether two certificates are for the same public key.
+func haveSameKey(a, b *x509.Certificate) bool {
+	key, isComparable := a.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+	return isComparable && key.Equal(b.PublicKey)
+}
+
+// replaceCertFile replaces the certificates in an existing file, and keeps its permissions.
+func replaceCertFile(path string, certs []*x509.Certificate) error {
+	fi, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	return writeFile(path, EncodePEM(certs), fi.Mode().Perm())
 }
 
 // AuthoritySums returns the checksums of the keys of the current authorities: see KeySum.
@@ -286,27 +290,15 @@ func (s *Source) filesUnchanged() bool {
 // whether the certificate or the authorities have changed. s.mu must be held.
 func (s *Source) reload() (changed bool, err error) {
 	// Record the state of the files before reading them, so that the next check notices a change in between.
-	start := time.Now()
-	var infos [3]os.FileInfo
-	isRecentlyWritten := false
-	for i, path := range s.paths() {
-		if fi, err := os.Stat(path); err == nil {
-			infos[i] = fi
-			isRecentlyWritten = isRecentlyWritten || fi.ModTime().After(start.Add(-racyWindow))
-		}
-	}
-
-	next, err := load(s.files)
-	if err == nil && s.loaded != nil && next.id != s.loaded.id {
-		err = fmt.Errorf("loading identity: %s is now of %s, but this process runs as %s; restart it to "+
-			"change that", s.files.Cert, next.id, s.loaded.id)
-	}
-
+	infos, isRecentlyWritten := s.statFiles()
 	s.fileInfos = infos
-	s.needsReload = isRecentlyWritten || err != nil
+
+	next, err := s.loadSameID()
 	if err != nil {
+		s.needsReload = true
 		return false, err
 	}
+	s.needsReload = isRecentlyWritten
 
 	// The registry's certificate is optional. If it is missing, the next renewal brings it.
 	if content, err := readPEM("certificate", s.files.Cert+registrySuffix); err == nil {
@@ -317,6 +309,37 @@ func (s *Source) reload() (changed bool, err error) {
 	s.loaded = next
 	s.lastError = ""
 	return changed, nil
+}
+
+// statFiles returns the state of the files in the order of paths, with nil for a file that can't be found. It
+// also reports whether one of them is younger than racyWindow.
+func (s *Source) statFiles() (infos [3]os.FileInfo, isRecentlyWritten bool) {
+	racySince := time.Now().Add(-racyWindow)
+	for i, path := range s.paths() {
+		fi, err := os.Stat(path)
+		if err != nil {
+			continue
+		}
+		infos[i] = fi
+		if fi.ModTime().After(racySince) {
+			isRecentlyWritten = true
+		}
+	}
+	return infos, isRecentlyWritten
+}
+
+// loadSameID is like load, but refuses an ID other than the one in use. s.mu must be held.
+func (s *Source) loadSameID() (*loadedIdentity, error) {
+	next, err := load(s.files)
+	if err != nil {
+		return nil, err
+	}
+	isFirstLoad := s.loaded == nil
+	if !isFirstLoad && next.id != s.loaded.id {
+		return nil, fmt.Errorf("loading identity: %s is now of %s, but this process runs as %s; restart it to "+
+			"change that", s.files.Cert, next.id, s.loaded.id)
+	}
+	return next, nil
 }
 
 // load reads and verifies the files of an identity, as Load describes.
@@ -380,10 +403,11 @@ func load(idFiles Files) (*loadedIdentity, error) {
 func (f Files) timeToVerify(leaf *x509.Certificate) time.Time {
 	now := verificationTime(f.Env, leaf)
 	if f.AnyTime && checkTimes(leaf, now) != nil {
+		// Verify the certificate at its start.
 		return capAtExpiry(leaf, leaf.NotBefore)
 	}
-	if f.AnyTime || f.Renews {
-		// Both options accept an expired certificate.
+	if f.Renews {
+		// Verify an expired certificate at its end.
 		return capAtExpiry(leaf, now)
 	}
 	return now
