@@ -44,11 +44,12 @@ func (s *Source) checkRefused(cs tls.ConnectionState) error {
 		return nil
 	}
 
-	id, _, err := CertID(cs.PeerCertificates[0])
-	if err == nil {
-		err = refuse(id, cs.PeerCertificates[0])
-	}
+	leaf := cs.PeerCertificates[0]
+	id, _, err := CertID(leaf)
 	if err != nil {
+		return fmt.Errorf("verifying peer %s: %w", id, err)
+	}
+	if err := refuse(id, leaf); err != nil {
 		return fmt.Errorf("verifying peer %s: %w", id, err)
 	}
 	return nil
@@ -85,23 +86,30 @@ func (w *watchedConn) Close() error {
 func (w *watchedConn) abort() { _ = w.raw.Close() }
 
 // abortIfRejected aborts the connection if the peer's certificate is no longer accepted.
-//
-// The function from Source.Refuse always applies. The full verification, including the expiry, is repeated
-// only with Files.Renews, because only a site that renews its own certificate expects its peers to renew
-// theirs.
 func (w *watchedConn) abortIfRejected() {
-	err := w.source.checkRefused(w.state)
-	if err == nil && w.source.files.Renews {
-		err = w.source.verify(w.state, w.allow)
-
-		// The timer measures elapsed time, so set it again in case the wall clock has jumped.
-		notAfter := w.state.PeerCertificates[0].NotAfter
-		w.expiryTimer.Reset(w.source.files.Env.Until(notAfter))
-	}
-	if err != nil {
+	if err := w.recheck(); err != nil {
 		w.source.logger.Info("a connection was closed", "reason", err)
 		w.abort()
 	}
+}
+
+// recheck returns an error if the peer's certificate is no longer accepted.
+func (w *watchedConn) recheck() error {
+	if err := w.source.checkRefused(w.state); err != nil {
+		return err
+	}
+
+	// Only a site that renews its own certificate expects its peers to renew theirs. So only such a site repeats
+	// the full verification, which includes the expiry.
+	if !w.source.files.Renews {
+		return nil
+	}
+	err := w.source.verify(w.state, w.allow)
+
+	// The timer measures elapsed time, so set it again in case the wall clock has jumped.
+	notAfter := w.state.PeerCertificates[0].NotAfter
+	w.expiryTimer.Reset(w.source.files.Env.Until(notAfter))
+	return err
 }
 
 // Watch wraps the TLS connection conn, so that it ends when the peer's certificate is no longer accepted. raw

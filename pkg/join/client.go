@@ -111,50 +111,69 @@ func sendRequest(
 	ctx context.Context, dial Dialer, addrs []string, sums [][]byte, accept func(identity.ID) error,
 	req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, contact, error) {
-	var errs []error
-	untrustedCount := 0
-	for _, addr := range addrs {
-		// The TLS handshake runs in another goroutine, and records the agent's ID here.
-		var agentID atomic.Pointer[identity.ID]
-		allow := func(id identity.ID) error {
-			agentID.Store(&id)
-			return accept(id)
-		}
-
-		res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, allow),
-			func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
-				return c.Join(ctx, req)
-			})
-		if err == nil {
-			// A response implies a handshake, so agentID is set.
-			return res, contact{addr: addr, id: *agentID.Load()}, nil
-		}
-
-		// Describe the failure for a person.
-		reason := errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err)))
-		if isUntrusted(err) {
-			untrustedCount++
-			reason = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
-		}
-		var callErr *callerr.Error
-		if errors.As(err, &callErr) && callerr.IsTerminatedByProxy(callErr.Cause()) {
-			// Another TLS server, such as a proxy, has answered in place of the agent.
-			reason = fmt.Errorf("%w; %s", reason, callerr.TerminatedFix)
-		}
-
-		if !Transient(err) {
-			return nil, contact{}, reason
-		}
-		errs = append(errs, reason)
-	}
-
-	if len(errs) == 0 {
+	if len(addrs) == 0 {
 		return nil, contact{}, errors.New("no address of an agent was given")
 	}
-	if untrustedCount == len(errs) {
+
+	var reasons []error
+	areAllUntrusted := true
+	for _, addr := range addrs {
+		res, agentID, err := sendRequestTo(ctx, dial, addr, sums, accept, req)
+		if err == nil {
+			return res, contact{addr: addr, id: agentID}, nil
+		}
+		if !Transient(err) {
+			return nil, contact{}, describeFailure(addr, err)
+		}
+
+		reasons = append(reasons, describeFailure(addr, err))
+		if !isUntrusted(err) {
+			areAllUntrusted = false
+		}
+	}
+
+	if areAllUntrusted {
 		// Every agent has another authority, so the checksum is probably wrong, and trying again would not help.
 		return nil, contact{}, fmt.Errorf("%w; copy the whole line that 'fanoutctl token create' printed",
-			errors.Join(errs...))
+			errors.Join(reasons...))
 	}
-	return nil, contact{}, fmt.Errorf("%w: %w", ErrNoAnswer, errors.Join(errs...))
+	return nil, contact{}, fmt.Errorf("%w: %w", ErrNoAnswer, errors.Join(reasons...))
+}
+
+// sendRequestTo sends a join request to the agent at addr, and returns the response and the agent's ID.
+func sendRequestTo(
+	ctx context.Context, dial Dialer, addr string, sums [][]byte, accept func(identity.ID) error,
+	req *joinv1.JoinRequest,
+) (*joinv1.JoinResponse, identity.ID, error) {
+	// The TLS handshake runs in another goroutine, and records the agent's ID here.
+	var agentID atomic.Pointer[identity.ID]
+	recordAndAccept := func(id identity.ID) error {
+		agentID.Store(&id)
+		return accept(id)
+	}
+	callJoin := func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
+		return c.Join(ctx, req)
+	}
+
+	res, err := Ask(ctx, dial, addr, identity.PinnedTLS(Protocol, sums, recordAndAccept), callJoin)
+	if err != nil {
+		return nil, identity.ID{}, err
+	}
+	// A response implies a handshake, so agentID is set.
+	return res, *agentID.Load(), nil
+}
+
+// describeFailure explains to a person why the request to the agent at addr has failed.
+func describeFailure(addr string, err error) error {
+	reason := errors.New(wording.Of(fmt.Errorf("%s: %w", addr, err)))
+	if isUntrusted(err) {
+		reason = fmt.Errorf("%s shows no authority with the checksum that you gave", addr)
+	}
+
+	var callErr *callerr.Error
+	if errors.As(err, &callErr) && callerr.IsTerminatedByProxy(callErr.Cause()) {
+		// Another TLS server, such as a proxy, has answered in place of the agent.
+		return fmt.Errorf("%w; %s", reason, callerr.TerminatedFix)
+	}
+	return reason
 }

@@ -43,44 +43,53 @@ func (s *Site) receiveCommonKeys(key crypto.Signer, certs []*x509.Certificate, r
 // addCommonKeys adds the common keys to the configuration in node. Existing values in node take precedence,
 // such as those that the operator gave with --settings (s.Extra).
 func (s *Site) addCommonKeys(node *yaml.Node) error {
-	common := s.commonKeys
-	if common == nil {
+	if s.commonKeys == nil {
 		return nil
 	}
-
-	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
-	if !s.hasExtra("rollouts") {
-		// The logins are valid only with the checks that came with them. A section "rollouts" in Extra would
-		// replace those checks, so the logins are added only if Extra has no such section.
-		entries = append(entries, entry{"rollouts", []entry{{"logins", common.Logins}}})
-	}
-	// The mode and the registry's keys are added only if this site has the same type of registry.
-	if s.Registry.Type == common.RegistryType {
-		registry := []entry{{"repositories", common.Repositories}}
-		defaultProjects := config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}
-		if common.Projects != defaultProjects {
-			registry = append(registry, entry{"projects", common.Projects})
-		}
-		entries = append(entries, entry{"mode", common.Mode}, entry{"registry", registry})
-	}
-
-	commonNode, err := toMapping(entries)
+	commonNode, err := toMapping(s.commonEntries())
 	if err != nil {
 		return err
 	}
 	removeEmpty(commonNode)
 
-	// First add the sections that are missing. Then add the missing keys within the existing sections. If the
-	// section oidc has the key issuer already, add nothing to it: another login server must not get the shared
-	// secret.
+	// First add the sections that are missing. Then add the missing keys within the existing sections.
 	mergeMapping(node, commonNode, keepExisting)
-	for _, key := range []string{"oidc", "rollouts", "registry"} {
-		section := mappingValue(node, key)
-		if section != nil && mappingValue(section, "issuer") == nil {
-			mergeMapping(section, mappingValue(commonNode, key), keepExisting)
+	for _, name := range []string{"oidc", "rollouts", "registry"} {
+		section := mappingValue(node, name)
+		if section == nil {
+			continue
 		}
+		// Only the section oidc can have the key issuer. If it names a login server already, that may be another
+		// one, which must not get the shared secret.
+		if namesLoginServer := mappingValue(section, "issuer") != nil; namesLoginServer {
+			continue
+		}
+		mergeMapping(section, mappingValue(commonNode, name), keepExisting)
 	}
 	return nil
+}
+
+// commonEntries returns those of the common keys that apply to this site.
+func (s *Site) commonEntries() []entry {
+	common := s.commonKeys
+	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
+
+	// rollouts.logins is valid only with the rollouts.checks that came with it. A section "rollouts" in Extra
+	// would replace those checks.
+	if !s.hasExtra("rollouts") {
+		entries = append(entries, entry{"rollouts", []entry{{"logins", common.Logins}}})
+	}
+
+	// The mode and the registry's keys apply only to the same type of registry.
+	if s.Registry.Type != common.RegistryType {
+		return entries
+	}
+	registry := []entry{{"repositories", common.Repositories}}
+	defaultProjects := config.Projects{Visibility: config.Same, Quota: config.Same, Metadata: config.Same}
+	if common.Projects != defaultProjects {
+		registry = append(registry, entry{"projects", common.Projects})
+	}
+	return append(entries, entry{"mode", common.Mode}, entry{"registry", registry})
 }
 
 // hasExtra reports whether s.Extra contains the given top-level key.
@@ -98,6 +107,7 @@ func removeEmpty(node *yaml.Node) {
 		return
 	}
 
+	// The content of a mapping alternates between keys and values.
 	var kept []*yaml.Node
 	for pair := range slices.Chunk(node.Content, 2) {
 		if value := pair[1]; value.Value != "" || len(value.Content) > 0 {

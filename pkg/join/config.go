@@ -148,25 +148,30 @@ func (s *Site) httpHostsEntries() []entry {
 		return nil
 	}
 
-	// Collect the names under which people may open the page. With logins, that includes the host of the
-	// redirect URL.
-	listenHost, _, _ := net.SplitHostPort(s.httpAddress())
-	names := []string{s.Host, listenHost}
-	if redirectURL, err := url.Parse(extra.OIDC.RedirectURL); err == nil {
-		names = append(names, redirectURL.Hostname())
-	}
+	// hostsOnlyForPage exempts health checks, metrics and webhooks from the restriction.
+	return []entry{{"hosts", s.pageHosts(extra.OIDC.RedirectURL)}, {"hostsOnlyForPage", true}}
+}
 
-	var pageHosts []string
-	for _, name := range append(names, "localhost") {
-		// IP addresses are left out, because the agent always serves requests for an IP address.
-		_, err := netip.ParseAddr(name)
-		isHostName := err != nil && origin.Host(name) != ""
-		if isHostName && !slices.Contains(pageHosts, name) {
-			pageHosts = append(pageHosts, name)
+// pageHosts returns the host names under which people may open the web page. With logins, that includes the
+// host of redirectURL.
+func (s *Site) pageHosts(redirectURL string) (names []string) {
+	listenHost, _, _ := net.SplitHostPort(s.httpAddress())
+	candidates := []string{s.Host, listenHost}
+	if u, err := url.Parse(redirectURL); err == nil {
+		candidates = append(candidates, u.Hostname())
+	}
+	candidates = append(candidates, "localhost")
+
+	for _, name := range candidates {
+		if _, err := netip.ParseAddr(name); err == nil {
+			continue // The agent always serves requests for an IP address.
+		}
+		isValidName := origin.Host(name) != ""
+		if isValidName && !slices.Contains(names, name) {
+			names = append(names, name)
 		}
 	}
-	// hostsOnlyForPage exempts health checks, metrics and webhooks from the restriction.
-	return []entry{{"hosts", pageHosts}, {"hostsOnlyForPage", true}}
+	return names
 }
 
 // entry is a key of the configuration with its value. A value of type []entry is a nested section. Unlike a
@@ -206,29 +211,33 @@ func (s *Site) Config() ([]byte, error) {
 		return nil, err
 	}
 
-	noEnv := func(string) (string, bool) { return "", false }
-	cfg, err := config.Parse(s.path(ConfigFile), text.Bytes(), noEnv)
-	if err != nil {
-		return nil, fmt.Errorf("the configuration would not be valid: %w", err)
-	}
-	// Faults are mistakes that Parse lists without failing.
-	if len(cfg.Faults) == 0 {
-		return text.Bytes(), nil
-	}
-
-	// Without settings from the group, the faults come from this site's own values.
-	if s.Settings == nil {
-		return nil, fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
-	}
-
-	// Faults in the settings of the group must not keep a new member out. So fail only if the configuration
-	// also has faults without these settings.
-	withoutSettings := *s
-	withoutSettings.Settings = nil
-	if _, err := withoutSettings.Config(); err != nil {
+	if err := s.checkConfig(text.Bytes()); err != nil {
 		return nil, err
 	}
 	return text.Bytes(), nil
+}
+
+// checkConfig returns an error unless the generated text is a valid configuration. It tolerates faults that
+// come from the group's Settings, since those must not keep a new member out. A fault is a mistake that
+// config.Parse lists without failing.
+func (s *Site) checkConfig(text []byte) error {
+	noEnv := func(string) (string, bool) { return "", false }
+	cfg, err := config.Parse(s.path(ConfigFile), text, noEnv)
+	if err != nil {
+		return fmt.Errorf("the configuration would not be valid: %w", err)
+	}
+	if len(cfg.Faults) == 0 {
+		return nil
+	}
+	if s.Settings == nil {
+		return fmt.Errorf("the configuration would not be valid: %s", strings.Join(cfg.Faults, "\n"))
+	}
+
+	// Generate the configuration once more without the Settings. Any fault that remains is this site's own.
+	withoutSettings := *s
+	withoutSettings.Settings = nil
+	_, err = withoutSettings.Config()
+	return err
 }
 
 // path returns the path of a file in the site's directory.
@@ -349,26 +358,9 @@ func (s *Site) settingsEntries() (out []entry) {
 		out = append(out, entry{"labels", settings.GetLabels()})
 	}
 
-	// An empty list and a missing list have different meanings, so these lists are written even if they are
-	// empty.
-	list := func(key string, l []string) entry { return entry{key, append([]string{}, l...)} }
-	publish := settings.GetPublish()
 	isHeadquarters := len(s.Parents) == 0
-	if publish != nil && isHeadquarters {
-		keys := []entry{
-			list("repositories", publish.GetRepositories()),
-			list("exclude", publish.GetExclude()),
-			{"existing", publish.GetExisting()},
-			{"deletes", publish.GetDeletes()},
-			{"copies", publish.GetCopies()},
-		}
-		if n := publish.GetDeleteLimit(); n > 0 {
-			keys = append(keys, entry{"deleteLimit", n})
-		}
-		if len(publish.GetDigests()) > 0 {
-			keys = append(keys, list("digests", publish.GetDigests()))
-		}
-		out = append(out, entry{"publish", keys})
+	if publish := settings.GetPublish(); publish != nil && isHeadquarters {
+		out = append(out, entry{"publish", publishEntries(publish)})
 	}
 
 	// groupconfig.Own omits the keys that have their default value, so that headquarters decides those keys.
@@ -388,24 +380,51 @@ func (s *Site) settingsEntries() (out []entry) {
 	return append(out, entry{"holds", holds})
 }
 
-// toMapping converts entries to a YAML mapping with the keys in the same order. It writes lists on one line.
+// publishEntries returns the keys of the section "publish".
+func publishEntries(publish *catalogv1.PublishSettings) []entry {
+	// An empty list and a missing list have different meanings, so these lists are written even if they are
+	// empty.
+	keys := []entry{
+		{"repositories", append([]string{}, publish.GetRepositories()...)},
+		{"exclude", append([]string{}, publish.GetExclude()...)},
+		{"existing", publish.GetExisting()},
+		{"deletes", publish.GetDeletes()},
+		{"copies", publish.GetCopies()},
+	}
+	if n := publish.GetDeleteLimit(); n > 0 {
+		keys = append(keys, entry{"deleteLimit", n})
+	}
+	if len(publish.GetDigests()) > 0 {
+		keys = append(keys, entry{"digests", publish.GetDigests()})
+	}
+	return keys
+}
+
+// toMapping converts entries to a YAML mapping with the keys in the same order.
 func toMapping(entries []entry) (*yaml.Node, error) {
 	out := &yaml.Node{Kind: yaml.MappingNode}
 	for _, e := range entries {
-		value := &yaml.Node{}
-		if nested, ok := e.value.([]entry); ok {
-			var err error
-			if value, err = toMapping(nested); err != nil {
-				return nil, err
-			}
-		} else if err := value.Encode(e.value); err != nil {
+		value, err := toValueNode(e.value)
+		if err != nil {
 			return nil, err
-		}
-
-		if value.Kind == yaml.SequenceNode {
-			value.Style = yaml.FlowStyle
 		}
 		out.Content = append(out.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: e.key}, value)
 	}
 	return out, nil
+}
+
+// toValueNode converts the value of an entry to YAML. It writes a list on one line.
+func toValueNode(value any) (*yaml.Node, error) {
+	if section, ok := value.([]entry); ok {
+		return toMapping(section)
+	}
+
+	node := &yaml.Node{}
+	if err := node.Encode(value); err != nil {
+		return nil, err
+	}
+	if node.Kind == yaml.SequenceNode {
+		node.Style = yaml.FlowStyle
+	}
+	return node, nil
 }
