@@ -3,6 +3,7 @@ package join
 import (
 	"context"
 	"crypto"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -105,48 +106,81 @@ func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 		return "", err
 	}
 
-	if err := os.MkdirAll(site.Dir, 0o700); err != nil {
-		return "", err
-	}
-	if err := checkDirOwner(site.Dir, identity.ID{Group: site.Group, Site: site.Name}); err != nil {
-		return "", fmt.Errorf("%w; choose another directory with --dir", err)
-	}
-	key, err := identity.OwnKey(filepath.Join(site.Dir, identity.KeyFile))
+	key, err := site.prepareDirAndKey()
 	if err != nil {
 		return "", err
 	}
 
 	// The request contains the site's raft address, so the host and the ports must be known first.
-	if site.Host == "" {
-		if site.Host, err = retryUntilAnswered(ctx, e, e.ownAddress); err != nil {
-			return "", err
-		}
+	if err := e.findHostAndPorts(ctx); err != nil {
+		return "", err
 	}
-	notes, err := site.FindPorts()
+	answer, err := e.askToJoin(ctx, key)
 	if err != nil {
 		return "", err
+	}
+
+	site.Parents, site.fallbackParents = e.chooseParents(ctx, answer.responder, answer.response.GetParents())
+	return file, e.writeFiles(file, key, answer.response)
+}
+
+// prepareDirAndKey creates the site's directory and its private key, unless they exist, and returns the key. It
+// refuses a directory that has the certificate of somebody else.
+func (s *Site) prepareDirAndKey() (crypto.Signer, error) {
+	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := checkDirOwner(s.Dir, identity.ID{Group: s.Group, Site: s.Name}); err != nil {
+		return nil, fmt.Errorf("%w; choose another directory with --dir", err)
+	}
+
+	key, err := identity.OwnKey(filepath.Join(s.Dir, identity.KeyFile))
+	if err != nil {
+		return nil, err
+	}
+	return key, nil
+}
+
+// findHostAndPorts sets the site's Host if it is empty, and replaces the ports that are taken.
+func (e *Enrollment) findHostAndPorts(ctx context.Context) error {
+	if e.Site.Host == "" {
+		host, err := retryUntilAnswered(ctx, e, e.ownAddress)
+		if err != nil {
+			return err
+		}
+		e.Site.Host = host
+	}
+
+	notes, err := e.Site.FindPorts()
+	if err != nil {
+		return err
 	}
 	for _, note := range notes {
 		if e.Found != nil {
 			e.Found(note)
 		}
 	}
+	return nil
+}
 
+// joinAnswer is the response to a join request, with the agent that sent it.
+type joinAnswer struct {
+	response  *joinv1.JoinResponse
+	responder contact
+}
+
+// askToJoin sends the site's join request until an agent answers, or ctx ends.
+func (e *Enrollment) askToJoin(ctx context.Context, key crypto.Signer) (joinAnswer, error) {
+	site := &e.Site
 	req, err := NewRequest(e.Token, key, site.Group, site.Name, site.RaftAddress())
 	if err != nil {
-		return "", err
-	}
-	var responder contact
-	res, err := retryUntilAnswered(ctx, e, func(ctx context.Context) (res *joinv1.JoinResponse, err error) {
-		res, responder, err = sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, Related(site.Group), req)
-		return res, err
-	})
-	if err != nil {
-		return "", err
+		return joinAnswer{}, err
 	}
 
-	site.Parents, site.fallbackParents = e.chooseParents(ctx, responder, res.GetParents())
-	return file, e.writeFiles(file, key, res)
+	return retryUntilAnswered(ctx, e, func(ctx context.Context) (joinAnswer, error) {
+		res, responder, err := sendRequest(ctx, e.Dial, e.Addresses, e.Authorities, Related(site.Group), req)
+		return joinAnswer{response: res, responder: responder}, err
+	})
 }
 
 // hasJoined reports whether file already contains the configuration of this site. It returns an error if the
@@ -262,43 +296,16 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 	}
 
 	site.TrustDomain = cert.trustDomain
-	site.Members = res.GetMembers()
-	site.Settings = res.GetSettings()
-	site.standby = res.GetStandby()
-	if site.standby && site.Registry.Type == "" {
-		site.Registry.Type = "none"
-	}
-	site.Checks = res.GetRolloutChecks()
+	site.completeFrom(res)
 	e.NewMember = res.GetNewMember()
-	if site.Group == grouppath.Headquarters(site.Group) {
-		site.Authority = filepath.Join(site.Dir, AuthorityDir) // the agent copies the CA from another member
-		site.Lifetime = res.GetCertificateLifetime().AsDuration()
-	}
 
 	certs := slices.Concat(cert.chain, cert.received)
-	if rootKey := res.GetTrustRoot(); len(rootKey) > 0 {
-		// The authority signs the root key, since an agent that forwards the response could otherwise replace it.
-		if err := identity.VerifySigned(certs, rootKey, res.GetTrustSignature()); err != nil {
-			return fmt.Errorf("the root key for signed records: %w", err)
-		}
-		site.Trust = TrustRootFile
-		if err := atomicfile.Replace(filepath.Join(site.Dir, TrustRootFile), rootKey, 0o600); err != nil {
-			return err
-		}
+	if err := site.writeTrustRoot(certs, res); err != nil {
+		return err
 	}
-
-	// The secrets in the response are sealed, which means encrypted for the site's key.
-	if sealed := res.GetTrustKey(); len(sealed) > 0 {
-		signingKey, err := unseal(key, sealed)
-		if err != nil {
-			return fmt.Errorf("the signing key of headquarters: %w", err)
-		}
-		site.TrustKey = filepath.Join(site.Dir, SigningKeyFile)
-		if err := atomicfile.Replace(site.TrustKey, signingKey, 0o600); err != nil {
-			return err
-		}
+	if err := site.writeSigningKey(key, res); err != nil {
+		return err
 	}
-
 	if err := site.writePushPasswords(key, res); err != nil {
 		return fmt.Errorf("the passwords for pushes: %w", err)
 	}
@@ -320,6 +327,56 @@ func (e *Enrollment) writeFiles(file string, key crypto.Signer, res *joinv1.Join
 		return atomicfile.Replace(file, text, 0o600)
 	}
 	return atomicfile.Create(file, text, 0o600)
+}
+
+// completeFrom copies the facts about the site's group from the response to its join request.
+func (s *Site) completeFrom(res *joinv1.JoinResponse) {
+	s.Members = res.GetMembers()
+	s.Settings = res.GetSettings()
+	s.Checks = res.GetRolloutChecks()
+
+	// A standby of headquarters has no registry until it takes over.
+	s.standby = res.GetStandby()
+	if s.standby && s.Registry.Type == "" {
+		s.Registry.Type = "none"
+	}
+
+	if isHeadquarters := s.Group == grouppath.Headquarters(s.Group); isHeadquarters {
+		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent copies the CA from another member
+		s.Lifetime = res.GetCertificateLifetime().AsDuration()
+	}
+}
+
+// writeTrustRoot writes the public root key for signed records, if the response has one. certs are the site's
+// certificate followed by the authorities.
+func (s *Site) writeTrustRoot(certs []*x509.Certificate, res *joinv1.JoinResponse) error {
+	rootKey := res.GetTrustRoot()
+	if len(rootKey) == 0 {
+		return nil
+	}
+
+	// The authority signs the root key, since an agent that forwards the response could otherwise replace it.
+	if err := identity.VerifySigned(certs, rootKey, res.GetTrustSignature()); err != nil {
+		return fmt.Errorf("the root key for signed records: %w", err)
+	}
+	s.Trust = TrustRootFile
+	return atomicfile.Replace(filepath.Join(s.Dir, TrustRootFile), rootKey, 0o600)
+}
+
+// writeSigningKey writes the key with which headquarters signs records, if the response has one. Like all
+// secrets in the response, it is "sealed", which means encrypted for siteKey.
+func (s *Site) writeSigningKey(siteKey crypto.Signer, res *joinv1.JoinResponse) error {
+	sealed := res.GetTrustKey()
+	if len(sealed) == 0 {
+		return nil
+	}
+
+	signingKey, err := unseal(siteKey, sealed)
+	if err != nil {
+		return fmt.Errorf("the signing key of headquarters: %w", err)
+	}
+	s.TrustKey = filepath.Join(s.Dir, SigningKeyFile)
+	return atomicfile.Replace(s.TrustKey, signingKey, 0o600)
 }
 
 // writePushPasswords writes the htpasswd file that a new member of headquarters has received. The member's

@@ -111,8 +111,9 @@ func (s *Site) addExtra(node *yaml.Node) error {
 		return err
 	}
 
-	extra := doc.Content[0].Content
+	extra := doc.Content[0].Content // alternates between keys and values
 	if doc.HeadComment != "" {
+		// Only the keys are copied, so the comment at the top of the file moves to the first key.
 		extra[0].HeadComment = doc.HeadComment
 	}
 
@@ -127,30 +128,50 @@ func (s *Site) addExtra(node *yaml.Node) error {
 				value = generated
 			}
 		case "registry":
-			// Generate the section again, with Extra's type if the site has none. The generated values, such
-			// as the account or a free port, then replace those of Extra.
-			site := *s
-			kind := mappingValue(value, "type")
-			if site.Registry.Type == "" && kind != nil {
-				site.Registry.Type = kind.Value
-			}
-			if generated, err = toMapping(site.registryEntries()); err != nil {
+			if err := s.mergeRegistrySection(value); err != nil {
 				return err
 			}
-			mergeMapping(value, generated, replaceExisting)
 		case "http":
-			// Extra takes precedence, except for the address, whose port may have been replaced with a free one.
-			mergeMapping(value, generated, keepExisting)
-			if generated, err = toMapping(s.httpListenEntries()); err != nil {
+			if err := s.mergeHTTPSection(value, generated); err != nil {
 				return err
 			}
-			mergeMapping(value, generated, replaceExisting)
 		case "authority", "trust", "holds":
 			// Keep the keys for what was created or chosen here, unless Extra sets them.
 			mergeMapping(value, generated, keepExisting)
 		}
 		setMappingValue(node, key, value)
 	}
+	return nil
+}
+
+// mergeRegistrySection writes the generated keys of the section "registry" into Extra's section. They replace
+// Extra's values, since they may have the account or a free port that was chosen here.
+func (s *Site) mergeRegistrySection(extraSection *yaml.Node) error {
+	// Which keys are generated depends on the type of the registry. If the site has none, Extra's type counts.
+	site := *s
+	extraType := mappingValue(extraSection, "type")
+	if site.Registry.Type == "" && extraType != nil {
+		site.Registry.Type = extraType.Value
+	}
+
+	generated, err := toMapping(site.registryEntries())
+	if err != nil {
+		return err
+	}
+	mergeMapping(extraSection, generated, replaceExisting)
+	return nil
+}
+
+// mergeHTTPSection adds the generated keys of the section "http" to Extra's section. Extra's values stay, except
+// for the address, whose port may have been replaced with a free one.
+func (s *Site) mergeHTTPSection(extraSection, generated *yaml.Node) error {
+	mergeMapping(extraSection, generated, keepExisting)
+
+	listen, err := toMapping(s.httpListenEntries())
+	if err != nil {
+		return err
+	}
+	mergeMapping(extraSection, listen, replaceExisting)
 	return nil
 }
 

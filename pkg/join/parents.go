@@ -21,8 +21,9 @@ type contact struct {
 	id   identity.ID
 }
 
-// chooseParents returns the addresses for the keys fabric.parents and fabric.fallbackParents. responder is the
-// agent that answered the join request.
+// chooseParents returns the addresses for the keys fabric.parents and fabric.fallbackParents. The fallback
+// parents are agents in groups further up, which the site uses while no parent answers. responder is the agent
+// that answered the join request.
 //
 // advertised are the parent group's addresses according to headquarters. They may be private, and unreachable
 // from this site. So chooseParents prefers addresses that are known to work, beginning with the responder's.
@@ -39,23 +40,7 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 		return advertised, nil
 	}
 
-	// Keep one address for each site of the parent group that answers.
-	var parentSites []string
-	for _, c := range e.probe(ctx, responder, advertised) {
-		isNewParent := c.id.Group == parentGroup && !slices.Contains(parentSites, c.id.Site)
-		didNotAnswer := c.id.Site == ""
-		isGivenByUser := !slices.Contains(advertised, c.addr)
-		switch {
-		case isNewParent:
-			parents = append(parents, c.addr)
-			parentSites = append(parentSites, c.id.Site)
-		case didNotAnswer && responder.id.Group == parentGroup && isGivenByUser:
-			// The user gave this address together with the responder's, and the responder is a parent. So this
-			// address may belong to a parent that is down, and is kept.
-			parents = append(parents, c.addr)
-		}
-	}
-
+	parents = e.probeParents(ctx, parentGroup, responder, advertised)
 	switch {
 	case len(parents) > 0:
 		return parents, nil
@@ -64,6 +49,26 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 		return advertised, []string{responder.addr}
 	}
 	return advertised, nil
+}
+
+// probeParents returns one address for each site of parentGroup that answers. It also returns the addresses that
+// probably belong to a parent which is down.
+func (e *Enrollment) probeParents(ctx context.Context, parentGroup string, responder contact, advertised []string) (parents []string) {
+	isResponderParent := responder.id.Group == parentGroup
+	hasAddress := map[string]bool{} // by site
+	for _, c := range e.probe(ctx, responder, advertised) {
+		isSilent := c.id.Site == ""
+		isGivenByUser := !slices.Contains(advertised, c.addr)
+		switch {
+		case c.id.Group == parentGroup && !hasAddress[c.id.Site]:
+			parents = append(parents, c.addr)
+			hasAddress[c.id.Site] = true
+		case isSilent && isGivenByUser && isResponderParent:
+			// The user gave this address together with that of a parent, so it probably belongs to one too.
+			parents = append(parents, c.addr)
+		}
+	}
+	return parents
 }
 
 // probe finds out with a TLS handshake which agent answers at each address in e.Addresses and advertised. The
@@ -81,26 +86,30 @@ func (e *Enrollment) probe(ctx context.Context, responder contact, advertised []
 
 	var wg sync.WaitGroup
 	// contacts[0] is the responder, whose ID is known.
-	for i := range contacts[1:] {
-		c := &contacts[i+1]
-		wg.Go(func() {
-			conn, err := orDirect(e.Dial)(ctx, c.addr)
-			if err != nil {
-				return
-			}
-			defer conn.Close()
-
-			var id identity.ID
-			conf := identity.PinnedTLS(Protocol, e.Authorities, func(peerID identity.ID) error {
-				id = peerID
-				return nil
-			})
-			if tls.Client(conn, conf).HandshakeContext(ctx) == nil {
-				c.id = id
-			}
-		})
+	for i := 1; i < len(contacts); i++ {
+		c := &contacts[i]
+		wg.Go(func() { c.id = e.identify(ctx, c.addr) })
 	}
-
 	wg.Wait()
 	return contacts
+}
+
+// identify returns the ID of the agent at addr. It returns an empty ID if no trusted agent answers there.
+func (e *Enrollment) identify(ctx context.Context, addr string) identity.ID {
+	dial := orDirect(e.Dial)
+	conn, err := dial(ctx, addr)
+	if err != nil {
+		return identity.ID{}
+	}
+	defer conn.Close()
+
+	var id identity.ID
+	conf := identity.PinnedTLS(Protocol, e.Authorities, func(peerID identity.ID) error {
+		id = peerID
+		return nil
+	})
+	if err := tls.Client(conn, conf).HandshakeContext(ctx); err != nil {
+		return identity.ID{}
+	}
+	return id
 }

@@ -47,18 +47,36 @@ func (s *Site) findPorts(listen func(address string) error) (notes []string, err
 		s.Forwarded = errors.Is(listen(net.JoinHostPort(s.Host, "0")), syscall.EADDRNOTAVAIL)
 	}
 
-	// The ports for the fabric, raft and the web page move together: from 7400-7402 to 7410-7412, and so on. A
-	// web page with its own address is handled below.
-	isAnyTaken := func() bool {
-		if isTaken(s.listenAddress(s.Ports.fabric())) || isTaken(s.listenAddress(s.Ports.raft())) {
-			return true
-		}
-		return s.HTTPListen == "" && isTaken(s.httpAddress())
-	}
 	initial := s.Ports
-	for n := 1; isAnyTaken(); n++ {
+	if err := s.moveAgentPorts(isTaken); err != nil {
+		return nil, err
+	}
+	if s.Ports != initial {
+		notes = append(notes, fmt.Sprintf("One of the ports %s, %s and %s is taken, so the agent uses %s, %s and %s.",
+			initial.fabric(), initial.raft(), initial.http(), s.Ports.fabric(), s.Ports.raft(), s.Ports.http()))
+	}
+
+	for _, l := range s.separateListeners() {
+		free, err := nextFreeAddress(l.address, isTaken)
+		if err != nil {
+			return nil, fmt.Errorf("the agent's %s: %w", l.what, err)
+		}
+		if free != l.address {
+			*l.setting = free
+			notes = append(notes, fmt.Sprintf("Port %s is taken, so the agent's %s uses %s.",
+				portOf(l.address), l.what, portOf(free)))
+		}
+	}
+	return notes, nil
+}
+
+// moveAgentPorts changes s.Ports until all of them are free. The ports for the fabric, raft and the web page
+// move together: from 7400-7402 to 7410-7412, and so on.
+func (s *Site) moveAgentPorts(isTaken func(address string) bool) error {
+	initial := s.Ports
+	for n := 1; s.isAnyAgentPortTaken(isTaken); n++ {
 		if n == maxPortAttempts {
-			return nil, fmt.Errorf("the ports %s, %s and %s are taken, and so are the next ones up to %s; stop what uses them",
+			return fmt.Errorf("the ports %s, %s and %s are taken, and so are the next ones up to %s; stop what uses them",
 				initial.fabric(), initial.raft(), initial.http(), s.Ports.http())
 		}
 		s.Ports = Ports{
@@ -67,36 +85,34 @@ func (s *Site) findPorts(listen func(address string) error) (notes []string, err
 			HTTP:   addToPort(initial.http(), n*portStep),
 		}
 	}
-	if s.Ports != initial {
-		notes = append(notes, fmt.Sprintf("One of the ports %s, %s and %s is taken, so the agent uses %s, %s and %s.",
-			initial.fabric(), initial.raft(), initial.http(), s.Ports.fabric(), s.Ports.raft(), s.Ports.http()))
-	}
+	return nil
+}
 
-	// Each of these listeners moves to the next free port on its own.
-	listeners := []struct {
-		what    string
-		address string
-		setting *string // receives the new address
-		enabled bool
-	}{
-		{"web page", s.HTTPListen, &s.HTTPListen, s.HTTPListen != ""},
-		{"registry", s.registryListen(), &s.Registry.Listen, s.hasEmbeddedRegistry()},
+// isAnyAgentPortTaken reports whether another program uses one of s.Ports.
+func (s *Site) isAnyAgentPortTaken(isTaken func(address string) bool) bool {
+	if isTaken(s.listenAddress(s.Ports.fabric())) || isTaken(s.listenAddress(s.Ports.raft())) {
+		return true
 	}
-	for _, listener := range listeners {
-		if !listener.enabled {
-			continue
-		}
-		free, err := nextFreeAddress(listener.address, isTaken)
-		if err != nil {
-			return nil, fmt.Errorf("the agent's %s: %w", listener.what, err)
-		}
-		if free != listener.address {
-			*listener.setting = free
-			notes = append(notes, fmt.Sprintf("Port %s is taken, so the agent's %s uses %s.",
-				portOf(listener.address), listener.what, portOf(free)))
-		}
+	// A web page with its own address does not use Ports.HTTP.
+	return s.HTTPListen == "" && isTaken(s.httpAddress())
+}
+
+// separateListener is a listener whose port is not in Site.Ports. It moves to the next free port on its own.
+type separateListener struct {
+	what    string  // its name in messages
+	address string  // where it would listen
+	setting *string // the field of Site that receives another address
+}
+
+// separateListeners returns the web page, if it has its own address, and the registry, if it is embedded.
+func (s *Site) separateListeners() (list []separateListener) {
+	if s.HTTPListen != "" {
+		list = append(list, separateListener{what: "web page", address: s.HTTPListen, setting: &s.HTTPListen})
 	}
-	return notes, nil
+	if s.hasEmbeddedRegistry() {
+		list = append(list, separateListener{what: "registry", address: s.registryListen(), setting: &s.Registry.Listen})
+	}
+	return list
 }
 
 // nextFreeAddress returns address if its port is free, and otherwise the same host with the next free port. An

@@ -20,16 +20,20 @@ func (s *Site) RegistryAddress() string {
 		return s.Registry.URL
 	}
 
-	host, port, err := net.SplitHostPort(s.registryListen())
+	listen := s.registryListen()
 	if len(s.RegistryHosts) > 0 {
-		return strings.TrimSuffix(net.JoinHostPort(s.RegistryHosts[0], port), ":443")
+		// Clients leave out the default port of HTTPS.
+		return strings.TrimSuffix(net.JoinHostPort(s.RegistryHosts[0], portOf(listen)), ":443")
 	}
 
-	listensOnAll := host == "" || net.ParseIP(host).IsUnspecified()
-	if err == nil && listensOnAll {
+	host, port, err := net.SplitHostPort(listen)
+	if err != nil {
+		return listen
+	}
+	if listensOnAll := host == "" || net.ParseIP(host).IsUnspecified(); listensOnAll {
 		return net.JoinHostPort(s.loopbackHost(), port)
 	}
-	return s.registryListen()
+	return listen
 }
 
 // hasEmbeddedRegistry reports whether the site uses the registry that is embedded in the agent.
@@ -68,6 +72,7 @@ func (s *Site) registryEntries() []entry {
 			out = append(out, entry{"data", registry.Data})
 		}
 		if len(s.RegistryHosts) > 0 {
+			// Clients in the network reach the registry. They may pull without a login, but not push.
 			auth := []entry{{"anonymousPull", true}}
 			if registry.Auth.Htpasswd != "" {
 				auth = append(auth, entry{"htpasswd", registry.Auth.Htpasswd})

@@ -98,10 +98,10 @@ func CheckRequest(req *joinv1.JoinRequest) (*Application, error) {
 	}
 
 	csr, err := x509.ParseCertificateRequest(app.GetRequest())
-	if err == nil {
-		err = csr.CheckSignature()
-	}
 	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
+	}
+	if err := csr.CheckSignature(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
 
@@ -118,21 +118,28 @@ func NewRenewal(cert tls.Certificate) (*joinv1.RenewRequest, error) {
 		return nil, errors.New("the key of the certificate can't sign")
 	}
 
-	// Ed25519 signs the message itself. The other algorithms sign its hash.
 	message := append([]byte(renewPurpose), cert.Certificate[0]...)
-	sum := sha256.Sum256(message)
-	opts := crypto.SignerOpts(crypto.SHA256)
-	digest := sum[:]
-	if _, isEd25519 := key.Public().(ed25519.PublicKey); isEd25519 {
-		opts = crypto.Hash(0)
-		digest = message
-	}
-
-	signature, err := key.Sign(rand.Reader, digest, opts)
+	signature, err := signMessage(key, message)
 	if err != nil {
 		return nil, err
 	}
 	return &joinv1.RenewRequest{Chain: cert.Certificate, Signature: signature}, nil
+}
+
+// signMessage signs a message. Ed25519 signs the message itself, and the other algorithms sign its hash.
+func signMessage(key crypto.Signer, message []byte) ([]byte, error) {
+	if _, isEd25519 := key.Public().(ed25519.PublicKey); isEd25519 {
+		return key.Sign(rand.Reader, message, crypto.Hash(0))
+	}
+	sum := sha256.Sum256(message)
+	return key.Sign(rand.Reader, sum[:], crypto.SHA256)
+}
+
+// signatureAlgorithms has the algorithm with which signMessage signs, for each type of key.
+var signatureAlgorithms = map[x509.PublicKeyAlgorithm]x509.SignatureAlgorithm{
+	x509.ECDSA:   x509.ECDSAWithSHA256,
+	x509.RSA:     x509.SHA256WithRSA,
+	x509.Ed25519: x509.PureEd25519,
 }
 
 // CheckRenewal verifies that a request for a renewal is signed with the key of its certificate, and returns
@@ -144,11 +151,8 @@ func CheckRenewal(req *joinv1.RenewRequest) ([]*x509.Certificate, error) {
 		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
 
-	algorithm := map[x509.PublicKeyAlgorithm]x509.SignatureAlgorithm{
-		x509.ECDSA:   x509.ECDSAWithSHA256,
-		x509.RSA:     x509.SHA256WithRSA,
-		x509.Ed25519: x509.PureEd25519,
-	}[chain[0].PublicKeyAlgorithm]
+	// For an unknown type of key, the algorithm is unknown too, and CheckSignature fails.
+	algorithm := signatureAlgorithms[chain[0].PublicKeyAlgorithm]
 	message := append([]byte(renewPurpose), chain[0].Raw...)
 	if err := chain[0].CheckSignature(algorithm, message, req.GetSignature()); err != nil {
 		return nil, fmt.Errorf("%w: it is not signed with the key of its certificate", ErrRequest)
