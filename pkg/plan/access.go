@@ -2,7 +2,6 @@ package plan
 
 import (
 	"regexp"
-	"slices"
 
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/names/pattern"
@@ -28,8 +27,11 @@ func ParseInitialAccess(name string, data []byte) (*catalogv1.Access, error) {
 // parseAccess reads an access file. The read methods below do not return errors. They add them to src and
 // continue, so that one run finds several errors.
 func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
-	doc, ok := src.document(data,
-		"write bindings. To allow everything to everybody again, run: fanoutctl access delete", "keep all bindings in one")
+	const (
+		fixIfEmpty            = "write bindings. To allow everything to everybody again, run: fanoutctl access delete"
+		fixIfSeveralDocuments = "keep all bindings in one"
+	)
+	doc, ok := src.document(data, fixIfEmpty, fixIfSeveralDocuments)
 	if !ok {
 		return nil, src.err()
 	}
@@ -161,11 +163,13 @@ func (v value) binding() *catalogv1.AccessBinding {
 	// The roles publisher and approver can be limited to repositories, and the other roles to groups.
 	b.Groups = o.patterns("groups", "write patterns of groups such as ['hq/guangdong/**']", optionalKey)
 	b.Repositories = o.patterns("repositories", "write patterns such as ['app/**']", optionalKey)
-	repositoryRoles := []string{catalog.RolePublisher, catalog.RoleApprover}
+	isAboutRepositories := b.Role == catalog.RolePublisher || b.Role == catalog.RoleApprover
 	switch {
-	case len(b.Repositories) > 0 && b.Role != "" && !slices.Contains(repositoryRoles, b.Role):
+	case b.Role == "":
+		// The role is missing or invalid, and already has its error.
+	case !isAboutRepositories && len(b.Repositories) > 0:
 		o.keys["repositories"].fail("has no effect on the role %s; remove it", b.Role)
-	case len(b.Groups) > 0 && slices.Contains(repositoryRoles, b.Role):
+	case isAboutRepositories && len(b.Groups) > 0:
 		o.keys["groups"].fail("has no effect on the role %s, which is about repositories; remove it", b.Role)
 	}
 	return b

@@ -25,7 +25,8 @@ const (
 	allDays = 1<<daysPerWeek - 1
 )
 
-// budgetReader reads the documents of a file of budgets.
+// budgetReader reads the documents of a file of budgets. Its methods return no errors. They record them with
+// fail and continue, so that one run finds several errors.
 type budgetReader struct {
 	zones     Zones
 	parseRate func(string) (int64, error)
@@ -131,12 +132,12 @@ func (r *budgetReader) schedule(o object, key string, b *catalogv1.Budget) (peri
 	}
 	items, _ := v.list(maxPeriods, `write periods such as - {days: Mon-Fri, from: "08:00", to: "19:00", rate: 2Mbps}`)
 
-	var week [minutesPerWeek]bool
-	stoppedMinutes := 0
+	var covered [minutesPerWeek]bool // the minutes of the week that the periods so far cover
+	stoppedMinutes := 0              // how many of them have the rate 0
 	for _, item := range items {
 		p := r.period(item)
 		periods = append(periods, p)
-		added := markMinutes(&week, p)
+		added := markMinutes(&covered, p)
 		if added == 0 {
 			r.warn(item, b, "this period has no effect, because earlier ones cover all of its time; write it first")
 		}
@@ -160,12 +161,14 @@ func markMinutes(covered *[minutesPerWeek]bool, p *catalogv1.RatePeriod) (added 
 	}
 
 	for day := range uint32(daysPerWeek) {
-		beginsOnDay := p.Days>>day&1 == 1
+		beginsOnDay := p.Days&(1<<day) != 0
 		if !beginsOnDay {
 			continue
 		}
 		for minute := p.From; minute < to; minute++ {
-			if at := (day*minutesPerDay + minute) % minutesPerWeek; !covered[at] {
+			// A period that begins on Saturday may end on Sunday, at the start of the week.
+			at := (day*minutesPerDay + minute) % minutesPerWeek
+			if !covered[at] {
 				covered[at] = true
 				added++
 			}
@@ -196,16 +199,27 @@ func (r *budgetReader) period(v value) *catalogv1.RatePeriod {
 		v.fail("has only one of from and to; write both, or neither for the whole day")
 	}
 
-	const fix = "write one such as 2Mbps, 0 to stop content, or unlimited"
-	if rate, found := o.require("rate", fix); found {
-		var err error
-		if rate.node.Kind != yaml.ScalarNode || isNull(rate.node) {
-			rate.fail("%s is not a rate; %s", rate.display(), fix)
-		} else if p.Rate, err = r.parseRate(rate.node.Value); err != nil {
-			rate.fail("%v", err)
-		}
-	}
+	p.Rate = r.rate(o)
 	return p
+}
+
+// rate reads the required key "rate" of a period, in bits per second.
+func (r *budgetReader) rate(period object) int64 {
+	const fix = "write one such as 2Mbps, 0 to stop content, or unlimited"
+	v, found := period.require("rate", fix)
+	if !found {
+		return 0
+	}
+	if v.node.Kind != yaml.ScalarNode || isNull(v.node) {
+		v.fail("%s is not a rate; %s", v.display(), fix)
+		return 0
+	}
+
+	rate, err := r.parseRate(v.node.Value)
+	if err != nil {
+		v.fail("%v", err)
+	}
+	return rate
 }
 
 // weekdays reads a day, a range of days, or a list of them. Bit 0 of the result is Sunday.

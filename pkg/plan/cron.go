@@ -86,7 +86,8 @@ func parseCron(s string) (cron, error) {
 
 	// Both 0 and 7 mean Sunday, but time.Weekday has only 0. So move bit 7 to bit 0.
 	if hasBit(c.dayOfWeek, 7) {
-		c.dayOfWeek = c.dayOfWeek&^(1<<7) | 1
+		c.dayOfWeek &^= 1 << 7
+		c.dayOfWeek |= 1 << time.Sunday
 	}
 
 	if c.neverMatches() {
@@ -257,26 +258,28 @@ func firstInstant(wall time.Time, tz *time.Location) time.Time {
 	// If the time is repeated or skipped, time.Date returns an instant close to it, on either side of the change.
 	year, month, day := wall.Date()
 	guess := time.Date(year, month, day, wall.Hour(), wall.Minute(), 0, 0, tz)
-	zoneStart, zoneEnd := guess.ZoneBounds()
+	previousChange, nextChange := guess.ZoneBounds()
 
 	// If the clocks show another time at guess, they skip the wanted time. The result is then the instant of
-	// the change. zoneStart and zoneEnd are the changes of the clocks before and after guess.
+	// that change.
 	displayed := wallClock(guess)
 	switch {
 	case displayed.After(wall):
-		return zoneStart
+		return previousChange
 	case displayed.Before(wall):
-		return zoneEnd
+		return nextChange
 	}
-	if zoneStart.IsZero() {
-		return guess // the offset has never changed before
+	if previousChange.IsZero() {
+		return guess // the clocks have never been changed before
 	}
 
-	// If the clocks were put back at zoneStart, they may already have shown the time with the previous offset.
+	// If the previous change put the clocks back, they may already have shown the time before it. That would have
+	// been earlier by the amount by which they were put back.
 	_, offset := guess.Zone()
-	_, previousOffset := zoneStart.Add(-1).Zone()
-	earlier := guess.Add(time.Duration(offset-previousOffset) * time.Second)
-	if earlier.Before(zoneStart) && wallClock(earlier).Equal(wall) {
+	_, previousOffset := previousChange.Add(-time.Nanosecond).Zone()
+	putBackBy := time.Duration(previousOffset-offset) * time.Second
+	earlier := guess.Add(-putBackBy)
+	if earlier.Before(previousChange) && wallClock(earlier).Equal(wall) {
 		return earlier
 	}
 	return guess

@@ -99,24 +99,28 @@ func (v value) prometheusCheck() *catalogv1.Check {
 		c.Query = q.query()
 	}
 
-	o.readConditions(c, func(text string) (string, error) {
-		const example = "result[0] < 0.01"
-		_, err := condition.Parse(text, condition.Values)
-		if err == nil {
-			return example, nil
-		}
-
-		// The condition does not fit a list of values. Accept it if it fits a single number and the query uses
-		// scalar(), which returns one.
-		if _, numberErr := condition.Parse(text, condition.Number); numberErr != nil {
-			return example, err
-		}
-		if strings.Contains(c.Query, "scalar(") {
-			return example, nil
-		}
-		return example, fmt.Errorf("the result of a query is a list, even of one number")
-	})
+	o.readConditions(c, "result[0] < 0.01", func(text string) error { return checkQueryCondition(text, c.Query) })
+	o.readCounts(c)
+	o.readTiming(c)
 	return c
+}
+
+// checkQueryCondition returns an error unless text is a valid condition on the result of a query. That result
+// is a list of values, or a single number if the query uses scalar().
+func checkQueryCondition(text, query string) error {
+	_, listErr := condition.Parse(text, condition.Values)
+	if listErr == nil {
+		return nil
+	}
+	if _, numberErr := condition.Parse(text, condition.Number); numberErr != nil {
+		return listErr
+	}
+
+	// The condition is valid only for a single number.
+	if !strings.Contains(query, "scalar(") {
+		return fmt.Errorf("the result of a query is a list, even of one number")
+	}
+	return nil
 }
 
 // httpCheck reads a gate of the kind http, which evaluates conditions on the JSON document at an address.
@@ -131,58 +135,66 @@ func (v value) httpCheck() *catalogv1.Check {
 		c.Url = u.address()
 	}
 
-	o.readConditions(c, func(text string) (string, error) {
+	o.readConditions(c, "result.errors == 0", func(text string) error {
 		parsed, err := condition.Parse(text, condition.Document)
 		// The baseline is the document that the same address returned before the release.
 		if parsed.UsesBaseline() {
 			c.Baseline = catalog.BaselineCompare
 		}
-		return "result.errors == 0", err
+		return err
 	})
+	o.readCounts(c)
+	o.readTiming(c)
 	return c
 }
 
-// readConditions reads the conditionKeys of a gate into c. The gate asks for count answers, one per interval,
-// of which failureLimit may be bad.
-//
-// parse checks the text of a condition. It returns an example of a valid condition for the error message, and
-// an error if the text is not valid.
-func (o object) readConditions(c *catalogv1.Check, parse func(string) (example string, err error)) {
-	fields := map[string]*string{"successCondition": &c.SuccessCondition, "failureCondition": &c.FailureCondition}
-	hasCondition := false
-	for key, field := range fields {
-		v, ok := o.get(key)
-		if !ok {
-			continue
-		}
-		hasCondition = true
-		text, ok := v.text()
-		if !ok {
-			continue
-		}
-
-		*field = strings.ReplaceAll(strings.TrimSpace(text), "\n", " ")
-		if example, err := parse(*field); err != nil {
-			v.fail("%s is not a valid condition: %v; write one such as %s", quote(text), err, example)
-		}
+// readConditions reads the conditions of a gate into c. check returns an error if the text of a condition is
+// not valid. example is a valid condition, for the error message.
+func (o object) readConditions(c *catalogv1.Check, example string, check func(text string) error) {
+	success, hasSuccess := o.get("successCondition")
+	if hasSuccess {
+		c.SuccessCondition = success.gateCondition(example, check)
 	}
-	if !hasCondition {
+	failure, hasFailure := o.get("failureCondition")
+	if hasFailure {
+		c.FailureCondition = failure.gateCondition(example, check)
+	}
+
+	if !hasSuccess && !hasFailure {
 		o.fail("has neither successCondition nor failureCondition; write one of them")
 	}
+}
 
+// gateCondition reads one condition, and returns it on a single line. The parameters are those of
+// readConditions.
+func (v value) gateCondition(example string, check func(text string) error) string {
+	text, ok := v.text()
+	if !ok {
+		return ""
+	}
+
+	line := strings.ReplaceAll(strings.TrimSpace(text), "\n", " ")
+	if err := check(line); err != nil {
+		v.fail("%s is not a valid condition: %v; write one such as %s", quote(text), err, example)
+	}
+	return line
+}
+
+// readCounts reads count and failureLimit into c. The gate asks for count answers, one per interval, of which
+// failureLimit may be bad.
+func (o object) readCounts(c *catalogv1.Check) {
 	c.Count = 1
 	if v, ok := o.get("count"); ok {
 		c.Count = v.number(1, maxCount)
 	}
+
 	if v, ok := o.get("failureLimit"); ok {
 		c.FailureLimit = v.number(0, maxCount)
 		// A Count of 0 means that the count is invalid, and already has its error.
-		if c.FailureLimit >= c.Count && c.Count > 0 {
+		if c.Count > 0 && c.FailureLimit >= c.Count {
 			v.fail("%d of %d answers may be bad, so the gate would always pass; write a lower limit", c.FailureLimit, c.Count)
 		}
 	}
-
-	o.readTiming(c)
 }
 
 // readTiming reads the interval and the timeout of a check into c, whose Count must already be set.
