@@ -136,8 +136,8 @@ func (r *Reconciler) handleTag(ctx context.Context, key queue.Key, why queue.Cau
 	return queue.Result{}, err
 }
 
-// completeRepair restores the holds of a ref, which protect its images from garbage collection, and closes the
-// repair with the given number. tagWait is what the ref's tag waits for.
+// completeRepair delivers again the content that this site keeps for a ref under holds (extra tags that protect
+// it), and closes the repair with the given number. tagWait is what the ref's tag waits for.
 func (r *Reconciler) completeRepair(ctx context.Context, ref catalog.Ref, repairNumber uint64, tagWait queue.Result) error {
 	if tagWait.Wait == queue.OlderTags {
 		return nil // While the tag waits for older tags, its delivery has not ended, so the repair stays open.

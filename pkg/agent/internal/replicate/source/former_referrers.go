@@ -31,7 +31,7 @@ func (srv *Server) formerReferrer(
 
 	ref := catalog.RefOf(rec)
 	images := formerImages(snap, rec)
-	subject := digest
+	subject := digest // The chain starts at the referrer itself.
 	for range maxSubjects {
 		m, err := srv.manifestOrFind(ctx, ref.Repository, subject, findElsewhere)
 		if err != nil {
@@ -39,18 +39,29 @@ func (srv *Server) formerReferrer(
 		}
 		parsed, err := registry.ParseManifest(registry.Manifest(m))
 		if err != nil || parsed.Subject == nil {
-			break
+			return nil, nil // The chain has ended without reaching a former image.
 		}
 
 		subject = parsed.Subject.GetDigest()
-		containsSubject := func(image string) bool {
-			return srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: image}, []string{subject}, nil) == nil
-		}
-		if slices.Contains(images, subject) || slices.ContainsFunc(images, containsSubject) {
+		if srv.belongsToAny(ctx, ref, images, subject) {
 			return &catalogv1.Descriptor{Digest: digest}, nil
 		}
 	}
 	return nil, nil
+}
+
+// belongsToAny reports whether a digest is one of the images, or a part of one. It asks no other site.
+func (srv *Server) belongsToAny(ctx context.Context, ref catalog.Ref, images []string, digest string) bool {
+	if slices.Contains(images, digest) {
+		return true
+	}
+	for _, image := range images {
+		err := srv.checkPartsOf(ctx, ref, &catalogv1.Descriptor{Digest: image}, []string{digest}, nil /* findElsewhere */)
+		if err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // hasFreezes reports whether the catalog contains a freeze of any group that is active now.

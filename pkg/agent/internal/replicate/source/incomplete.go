@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"slices"
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -18,15 +19,17 @@ func asIncompleteError(seen iter.Seq[registry.Manifest], err error) error {
 		return err
 	}
 
+	// Find the manifest that lists the missing digest.
+	missing := registryErr.Reference
 	for m := range seen {
-		part := describePart(m, registryErr.Reference)
+		part := describePart(m, missing)
 		if part == "" {
 			continue
 		}
 		if platform := platformOf(seen, m.Digest); platform != "" {
 			part += " of platform " + platform
 		}
-		return &causes.IncompleteError{MissingPart: part + ", " + registryErr.Reference, Err: err}
+		return &causes.IncompleteError{MissingPart: part + ", " + missing, Err: err}
 	}
 	return err
 }
@@ -39,28 +42,29 @@ func describePart(m registry.Manifest, digest string) string {
 		return ""
 	}
 
-	for _, c := range parsed.Children {
-		if c.GetDigest() == digest {
-			if platform := registry.PlatformOf(m.Content, digest); platform != "" {
-				return "platform " + platform
-			}
-			return "a manifest"
+	isPart := func(d *registry.Descriptor) bool { return d.GetDigest() == digest }
+	switch {
+	case slices.ContainsFunc(parsed.Children, isPart):
+		if platform := registry.PlatformOf(m.Content, digest); platform != "" {
+			return "platform " + platform
 		}
-	}
-
-	for _, b := range parsed.Blobs {
-		if b.GetDigest() != digest {
-			continue
-		}
-		var doc struct {
-			Config struct{ Digest string }
-		}
-		if json.Unmarshal(m.Content, &doc) == nil && doc.Config.Digest == digest {
+		return "a manifest"
+	case slices.ContainsFunc(parsed.Blobs, isPart):
+		if isConfigOf(m, digest) {
 			return "the config"
 		}
 		return "a layer"
 	}
 	return ""
+}
+
+// isConfigOf reports whether a digest is the config of a manifest. It reads the JSON itself, because
+// registry.Parsed has the config and the layers in one list.
+func isConfigOf(m registry.Manifest, digest string) bool {
+	var doc struct {
+		Config struct{ Digest string }
+	}
+	return json.Unmarshal(m.Content, &doc) == nil && doc.Config.Digest == digest
 }
 
 // platformOf returns the platform that an index in seen gives for the manifest with the digest. It returns ""

@@ -18,7 +18,10 @@ import (
 )
 
 // Local is the Source for the content at this site: the cache of manifests in the store, and the registry. It
-// also keeps closures and small blobs in memory.
+// also keeps closures (the sets of digests that belong to images) and small blobs in memory.
+//
+// A staged image may be "held privately". It then waits in fanout's own repository, registry.HeldRepository,
+// instead of the repository that its record names.
 type Local struct {
 	Registry        *local.Registry // nil at a witness, which has no registry
 	Checks          *local.Checks   // reports whether the registry works
@@ -31,22 +34,24 @@ type Local struct {
 	small    smallBlobs
 }
 
-// Manifest implements Source. If the cache lacks the manifest, it asks the registry in only two cases:
-//
-//   - The store lists the manifest in the repository.
-//   - The image is held privately: it waits under a hold in fanout's own repository, registry.HeldRepository.
+// Manifest implements Source. If the cache lacks the manifest, it asks the registry only if that may have it.
 func (l *Local) Manifest(ctx context.Context, req transfer.Request) (Manifest, error) {
 	m, err := l.Store.Manifest(req.Digest)
-	if errors.Is(err, store.ErrNotFound) {
-		// Root is the digest of the image or referrer that contains the manifest.
-		isHeldPrivately := l.isHeldPrivately(req.Repository, req.Root)
-		has, storeErr := l.Store.MayHold(req.Repository, req.Digest)
-		isInRepository := storeErr == nil && has
-		if isInRepository || isHeldPrivately {
-			m, err = l.ReadManifest(ctx, req.Repository, req.Digest)
-		}
+	if errors.Is(err, store.ErrNotFound) && l.mayHaveManifest(req) {
+		m, err = l.ReadManifest(ctx, req.Repository, req.Digest)
 	}
 	return Manifest{Manifest: registry.Manifest(m)}, err
+}
+
+// mayHaveManifest reports whether the registry may have a requested manifest: either its image is held privately,
+// or the store lists the manifest in the repository.
+func (l *Local) mayHaveManifest(req transfer.Request) bool {
+	// Root is the digest of the image or referrer that contains the manifest.
+	if l.isHeldPrivately(req.Repository, req.Root) {
+		return true
+	}
+	isIndexed, err := l.IsIndexed(req.Repository, req.Digest)
+	return err == nil && isIndexed
 }
 
 // Has implements Source.
@@ -63,7 +68,7 @@ func (l *Local) Open(context.Context, transfer.Request, func() error) (Blob, err
 // has read from the registry, and records in the store that the repository has it.
 func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Manifest, error) {
 	m, err := l.Store.Manifest(digest)
-	if err == nil || !errors.Is(err, store.ErrNotFound) {
+	if !errors.Is(err, store.ErrNotFound) {
 		return m, err
 	}
 	if l.Registry == nil {
@@ -72,6 +77,8 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 
 	fromRegistry, err := l.Registry.Manifest(ctx, repo, digest)
 	if l.Registry.MayBeHeld(repo, err) {
+		// The repository lacks the manifest, but its image may be held privately. The store must then list the
+		// manifest in that repository.
 		repo = registry.HeldRepository
 		fromRegistry, err = l.Registry.Manifest(ctx, repo, digest)
 	}
@@ -83,6 +90,7 @@ func (l *Local) ReadManifest(ctx context.Context, repo, digest string) (store.Ma
 	if err := l.cacheManifest(m); err != nil {
 		return m, err
 	}
+	// As in cacheManifest, a full disk is no error.
 	if err := l.Store.MarkManifests(repo, store.HasManifest, digest); err != nil && !errors.Is(err, store.ErrNoSpace) {
 		return m, err
 	}
@@ -131,7 +139,8 @@ func (l *Local) SpoolBlob(digest string, size int64, content io.Reader) error {
 	ingest, err := l.Store.Spool().Ingest(digest, size)
 	if errors.Is(err, store.ErrExists) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer ingest.Close()

@@ -36,11 +36,12 @@ func (x *Sites) ManifestFromPeers(ctx context.Context, purpose *transferv1.Purpo
 		return m, err
 	}
 
-	sources, err := x.Sources(ctx, requestOf(purpose, digest))
+	sources, noSourcesErr := x.Sources(ctx, requestOf(purpose, digest))
 	children := x.ChildrenWith(purpose.GetRepository())
-	// err only explains why there are no usual sources. It does not matter if a child can be asked.
-	if err != nil && len(children) == 0 {
-		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(purpose)), err)
+	if noSourcesErr != nil && len(children) == 0 {
+		// Nobody can be asked. If the member at which the image was pushed is not connected, that is the better
+		// explanation.
+		return store.Manifest{}, cmp.Or(x.checkOrigin(refOf(purpose)), noSourcesErr)
 	}
 	return x.AskManifests(ctx, append(sources, children...), purpose, digest, false /* localOnly */)
 }
@@ -61,7 +62,7 @@ func (x *Sites) AskManifests(
 	}
 
 	// If the member at which the image was pushed is not connected, report it as one more source that has
-	// failed.
+	// failed. The error names that member, so its Source stays empty.
 	if originErr := x.checkOrigin(refOf(purpose)); originErr != nil && !localOnly {
 		failures.Sources = append(failures.Sources, transfer.Source{})
 		failures.Errs = append(failures.Errs, originErr)
@@ -91,6 +92,7 @@ func (x *Sites) AskManifest(
 		return store.Manifest{}, source.Blame(transfer.FromStatus(err))
 	}
 
+	// A large manifest may take long on a slow link, so the request ends early only if the connection is silent.
 	wasSilent := liveness.CancelIfSilent(stream.Context(), manifestSilence, cancel)
 	resp, err := stream.Recv()
 	if errors.Is(err, io.EOF) {
@@ -128,31 +130,36 @@ func (m Manifests) Closure(rec *catalogv1.Record) []*transferv1.Manifest {
 		return nil // The record orders an image to be erased, so its manifests must not spread.
 	}
 
-	var manifests []*transferv1.Manifest
-	size := 0
-	get := func(_ context.Context, digest string) (registry.Manifest, error) {
-		sm, err := m.Store.Manifest(digest)
-		return registry.Manifest(sm), err
+	getCached := func(_ context.Context, digest string) (registry.Manifest, error) {
+		cached, err := m.Store.Manifest(digest)
+		return registry.Manifest(cached), err
 	}
-	add := func(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
-		size += len(m.Content)
-		if size > maxSentAlong {
-			return errEnoughManifests
-		}
-		if digests.IsSHA512(m.Digest) {
-			// Older versions of the agent reject a SHA-512 digest here, so the receiver requests this manifest
-			// itself.
-			return nil
-		}
-		manifests = append(manifests, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
-		return nil
-	}
-
+	var batch manifestBatch
 	for _, target := range desired.Targets(rec) {
 		// The error is ignored, since the receiver requests the manifests that it does not get.
-		_ = registry.Walk(context.Background(), get, target, add)
+		_ = registry.Walk(context.Background(), getCached, target, batch.add)
 	}
-	return manifests
+	return batch.manifests
+}
+
+// manifestBatch collects the manifests that are sent together with one record.
+type manifestBatch struct {
+	manifests []*transferv1.Manifest
+	size      int // the total size of the manifests that were passed to add
+}
+
+// add is called by registry.Walk for each manifest. It ends the walk when the batch is full.
+func (b *manifestBatch) add(_ *registry.Descriptor, m registry.Manifest, _ registry.Parsed) error {
+	b.size += len(m.Content)
+	if b.size > maxSentAlong {
+		return errEnoughManifests
+	}
+	if digests.IsSHA512(m.Digest) {
+		// Older versions of the agent reject a SHA-512 digest here, so the receiver requests this manifest itself.
+		return nil
+	}
+	b.manifests = append(b.manifests, &transferv1.Manifest{MediaType: m.MediaType, Digest: m.Digest, Content: m.Content})
+	return nil
 }
 
 // Put caches the manifests that a parent has sent. The store verifies their digests.

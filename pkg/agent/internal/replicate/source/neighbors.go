@@ -65,51 +65,62 @@ func (n *Neighbors) Sources(ctx context.Context, req transfer.Request) ([]transf
 	roster := n.Node.Roster()
 	rec, _ := n.Node.Catalog().Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	origin := rec.GetOrigin()
+	members := n.memberSources(roster.Carrier, origin)
 
-	// Put the carrier and the origin (the site at which the image was pushed) first, since they are the most
-	// likely to have the blob.
-	var members []transfer.Source
-	for _, s := range n.otherMembers() {
-		s.ReadThrough = s.Site == roster.Carrier && !n.Config.Headquarters()
-		if s.Site == origin || s.ReadThrough {
-			members = append([]transfer.Source{s}, members...)
-		} else {
-			members = append(members, s)
-		}
-	}
-
-	// At headquarters, every site asks only the other members.
 	if n.Config.Headquarters() {
-		if len(members) > 0 {
-			return leaderLast(members, roster.Root), nil
-		}
-		if !n.hasOtherRegistry() {
-			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrOnlyRegistry)
-		}
-		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
+		return n.headquartersSources(members, roster.Root)
 	}
-
-	// Below headquarters, a site that is not the carrier also asks only the other members.
 	if !roster.IsCarrier {
 		if len(members) == 0 {
 			return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
 		}
 		return members, nil
 	}
+	return n.carrierSources(ctx, req, members, parentSources(roster.Parents, req, origin))
+}
 
-	// This site is the carrier.
-	upstream := parentSources(roster.Parents, req, origin)
-	if req.Delta != (transfer.Delta{}) {
+// memberSources returns the other members as sources. The carrier and the origin (the site at which the image was
+// pushed) come first, since they are the most likely to have the blob.
+func (n *Neighbors) memberSources(carrier, origin string) (members []transfer.Source) {
+	for _, s := range n.otherMembers() {
+		isCarrier := s.Site == carrier && !n.Config.Headquarters()
+		s.ReadThrough = isCarrier
+		if isCarrier || s.Site == origin {
+			members = slices.Insert(members, 0, s)
+		} else {
+			members = append(members, s)
+		}
+	}
+	return members
+}
+
+// headquartersSources is Sources for a member of headquarters.
+func (n *Neighbors) headquartersSources(members []transfer.Source, leader string) ([]transfer.Source, error) {
+	if len(members) > 0 {
+		return leaderLast(members, leader), nil
+	}
+	if !n.hasOtherRegistry() {
+		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrOnlyRegistry)
+	}
+	return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoMember)
+}
+
+// carrierSources is Sources for the carrier. It returns the members that have the whole blob, and then the
+// members of the parent group.
+func (n *Neighbors) carrierSources(
+	ctx context.Context, req transfer.Request, members, parents []transfer.Source,
+) ([]transfer.Source, error) {
+	if isDelta := req.Delta != (transfer.Delta{}); isDelta {
 		members = nil // a delta is only requested from the parent group
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	membersWithBlob := n.withWholeBlob(ctx, req, members)
-	if len(membersWithBlob)+len(upstream) == 0 {
+	if len(membersWithBlob)+len(parents) == 0 {
 		return nil, fmt.Errorf("group %s: %w", n.Config.Group, causes.ErrNoParent)
 	}
-	return append(membersWithBlob, upstream...), nil
+	return append(membersWithBlob, parents...), nil
 }
 
 // parentSources returns the members of the parent group as sources for a request. The origin, at which the image was
@@ -130,7 +141,7 @@ func parentSources(parents []tree.Peer, req transfer.Request, origin string) []t
 		parent := parents[(start+i)%len(parents)]
 		source := transfer.Source{Site: parent.Site, Addr: parent.Addr, Upstream: true, ReadThrough: true}
 		if parent.Site == origin {
-			sources = append([]transfer.Source{source}, sources...)
+			sources = slices.Insert(sources, 0, source)
 		} else {
 			sources = append(sources, source)
 		}

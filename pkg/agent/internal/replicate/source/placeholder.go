@@ -22,15 +22,16 @@ const maxPlaceholderConfig = 4 << 10
 // emptyLayer is the digest of the only layer that a placeholder may have.
 var emptyLayer = registry.DigestOf([]byte("{}"))
 
-// refusePlaceholder returns an error if the image with the closure c is the placeholder for a tag that a
-// client is deleting. It sends a request to the registry only if the image has no content.
+// refusePlaceholder returns an error if an image is the placeholder for a tag that a client is deleting. c lists
+// the image's manifests and blobs. It sends a request to the registry only if the image has no content.
 func (l *Local) refusePlaceholder(ctx context.Context, repo string, c registry.Closure) error {
 	config := configOfEmptyImage(c)
 	if config == nil || config.GetSize() > maxPlaceholderConfig {
 		return nil
 	}
 
-	body, err := l.Registry.OpenBlob(ctx, repo, config.GetDigest(), 0, -1)
+	const fromStart, toEnd = 0, -1
+	body, err := l.Registry.OpenBlob(ctx, repo, config.GetDigest(), fromStart, toEnd)
 	if err != nil {
 		return err
 	}

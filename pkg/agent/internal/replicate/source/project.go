@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,8 +45,7 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 	rules := n.Config.Registry.Projects
 	if rules.AskAbove() && !n.isProjectRenamed(repo) {
 		var err error
-		atHeadquarters, err = n.askForProject(ctx, repo)
-		if err != nil && !errors.Is(err, transfer.ErrNotFound) {
+		if atHeadquarters, err = n.projectOrEmpty(ctx, repo); err != nil {
 			return settings, err
 		}
 	}
@@ -77,6 +77,15 @@ func (n *Neighbors) NewProject(ctx context.Context, repo string) (registry.Proje
 		settings.StorageLimit = atHeadquarters.StorageLimit
 	}
 	return settings, nil
+}
+
+// projectOrEmpty is like askForProject, but returns empty settings and no error if the project is not found.
+func (n *Neighbors) projectOrEmpty(ctx context.Context, repo string) (registry.ProjectSettings, error) {
+	settings, err := n.askForProject(ctx, repo)
+	if errors.Is(err, transfer.ErrNotFound) {
+		return registry.ProjectSettings{}, nil
+	}
+	return settings, err
 }
 
 // publicSetting returns the value of Harbor's setting "public" that this site's configuration gives to the project
@@ -118,10 +127,9 @@ func (n *Neighbors) needsLogin(ctx context.Context, repo string, atHeadquarters 
 	}
 
 	// The list of public projects in the catalog may lack a new project, so the answer of headquarters decides.
-	if atHeadquarters.Metadata == nil {
+	if isKnown := atHeadquarters.Metadata != nil; !isKnown {
 		var err error
-		atHeadquarters, err = n.askForProject(ctx, repo)
-		if err != nil && !errors.Is(err, transfer.ErrNotFound) {
+		if atHeadquarters, err = n.projectOrEmpty(ctx, repo); err != nil {
 			return false, err
 		}
 	}
@@ -130,10 +138,7 @@ func (n *Neighbors) needsLogin(ctx context.Context, repo string, atHeadquarters 
 
 // PrivateAbove reports whether other sites confirm that the project of a repository is private at headquarters.
 func (n *Neighbors) PrivateAbove(ctx context.Context, repo string) (bool, error) {
-	atHeadquarters, err := n.askForProject(ctx, repo)
-	if errors.Is(err, transfer.ErrNotFound) {
-		return false, nil
-	}
+	atHeadquarters, err := n.projectOrEmpty(ctx, repo)
 	return atHeadquarters.Metadata["public"] == "false", err
 }
 
@@ -160,14 +165,8 @@ func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.Pr
 		failure = transfer.ErrNotFound
 	}
 
-	req := &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo}
 	for _, source := range n.projectSources() {
-		client, err := n.DialTransfer(ctx, source.Addr)
-		var resp *transferv1.DescribeProjectResponse
-		if err == nil {
-			resp, err = client.DescribeProject(ctx, req)
-		}
-
+		resp, err := n.describeProjectAt(ctx, source, repo)
 		switch status.Code(err) {
 		case codes.OK:
 			return registry.ProjectSettings{Metadata: resp.GetMetadata(), StorageLimit: resp.GetStorageLimit()}, nil
@@ -180,6 +179,17 @@ func (n *Neighbors) askForProject(ctx context.Context, repo string) (registry.Pr
 		}
 	}
 	return registry.ProjectSettings{}, failure
+}
+
+// describeProjectAt asks one site for the settings of a repository's project.
+func (n *Neighbors) describeProjectAt(
+	ctx context.Context, source transfer.Source, repo string,
+) (*transferv1.DescribeProjectResponse, error) {
+	client, err := n.DialTransfer(ctx, source.Addr)
+	if err != nil {
+		return nil, err
+	}
+	return client.DescribeProject(ctx, &transferv1.DescribeProjectRequest{Caller: n.Caller(), Repository: repo})
 }
 
 // projectSources returns the sites to ask about a project. A member of headquarters asks the other members.
@@ -221,43 +231,60 @@ func (srv *Server) DescribeProject(ctx context.Context, req *transferv1.Describe
 		return nil, err
 	}
 
-	isHeadquarters := srv.Config.Headquarters()
 	isCallerMember := caller.GetGroup() == srv.Config.Group
-
-	// Below headquarters, pass the question on. For another member of this group, only the carrier does that.
-	// failure is the error to return if none of the steps below finds the settings.
-	var failure error
-	if !isHeadquarters {
-		if !isCallerMember || srv.Node.Roster().IsCarrier {
-			settings, err := srv.askForProject(ctx, repo)
-			if err == nil {
-				return projectResponse(settings), nil
-			}
-			failure = err
-		}
+	if srv.Config.Headquarters() {
+		return srv.describeProjectAtHeadquarters(ctx, repo, isCallerMember)
 	}
+	return srv.describeProjectBelow(ctx, repo, isCallerMember)
+}
 
-	// Otherwise answer with the project in this site's registry.
-	settings, err := srv.localProject(ctx, repo)
-	if err == nil {
+// describeProjectAtHeadquarters answers with the project in this site's registry, or else with that in the
+// registry of another member.
+func (srv *Server) describeProjectAtHeadquarters(
+	ctx context.Context, repo string, isCallerMember bool,
+) (*transferv1.DescribeProjectResponse, error) {
+	settings, localErr := srv.localProject(ctx, repo)
+	if localErr == nil {
 		return projectResponse(settings), nil
 	}
-	if failure == nil && !errors.Is(err, transfer.ErrNotFound) {
-		failure = err
-	}
 
-	// Another registry of headquarters may have the project, so ask the other members. A caller that is a
-	// member asks them itself.
-	if isHeadquarters && !isCallerMember {
+	// A caller that is a member asks the other members itself.
+	if !isCallerMember {
 		if settings, err := srv.askForProject(ctx, repo); err == nil {
 			return projectResponse(settings), nil
 		}
 	}
+	return nil, bareIfNotFound(localErr)
+}
 
-	if failure == nil {
-		failure = transfer.ErrNotFound
+// describeProjectBelow passes the question on toward headquarters. If that brings no answer, it answers with the
+// project in this site's registry.
+func (srv *Server) describeProjectBelow(
+	ctx context.Context, repo string, isCallerMember bool,
+) (*transferv1.DescribeProjectResponse, error) {
+	var askErr error
+	// For another member of this group, only the carrier passes the question on.
+	if !isCallerMember || srv.Node.Roster().IsCarrier {
+		settings, err := srv.askForProject(ctx, repo)
+		if err == nil {
+			return projectResponse(settings), nil
+		}
+		askErr = err
 	}
-	return nil, failure
+
+	settings, localErr := srv.localProject(ctx, repo)
+	if localErr == nil {
+		return projectResponse(settings), nil
+	}
+	return nil, cmp.Or(askErr, bareIfNotFound(localErr))
+}
+
+// bareIfNotFound strips the details from an error that wraps transfer.ErrNotFound. It returns others unchanged.
+func bareIfNotFound(err error) error {
+	if errors.Is(err, transfer.ErrNotFound) {
+		return transfer.ErrNotFound
+	}
+	return err
 }
 
 func projectResponse(s registry.ProjectSettings) *transferv1.DescribeProjectResponse {

@@ -37,31 +37,8 @@ type blobCheck func(ctx context.Context, repo, digest string, size int64) (int64
 func (l *Local) readClosure(
 	ctx context.Context, repo, digest string, check blobCheck,
 ) (*catalogv1.Descriptor, registry.Closure, error) {
-	// seen collects the digests of the manifests that were read, so that an error can name the part that is
-	// missing.
-	var seen []string
-	get := func(ctx context.Context, digest string) (m registry.Manifest, err error) {
-		defer func() {
-			if err == nil {
-				seen = append(seen, digest)
-			}
-		}()
-
-		// Use the cached manifest only if the store confirms that this repository has it.
-		if m, err := l.Store.Manifest(digest); err == nil {
-			if has, err := l.Store.Marked(repo, store.HasManifest, digest); err == nil && has {
-				return registry.Manifest(m), nil
-			}
-		}
-
-		m, err = l.Registry.Manifest(ctx, repo, digest)
-		if err != nil {
-			return m, err
-		}
-		return m, l.Store.PutManifests(store.Manifest(m))
-	}
-
-	top, err := get(ctx, digest)
+	reader := &manifestReader{local: l, repo: repo}
+	top, err := reader.read(ctx, digest)
 	if err != nil {
 		return nil, registry.Closure{}, err
 	}
@@ -72,25 +49,62 @@ func (l *Local) readClosure(
 		if part == digest {
 			return top, nil
 		}
-		return get(ctx, part)
+		return reader.read(ctx, part)
 	}
 	closure, err := l.Platforms.Survey(ctx, getPart, target)
 	if err == nil {
 		err = l.checkAndRecord(ctx, repo, closure, check)
 	}
+	return target, closure, asIncompleteError(reader.seenManifests, err)
+}
 
-	seenManifests := func(yield func(registry.Manifest) bool) {
-		for _, digest := range seen {
-			m, err := l.Store.Manifest(digest)
-			if err != nil {
-				continue
-			}
-			if !yield(registry.Manifest(m)) {
-				return
-			}
+// manifestReader reads the manifests of one image. It remembers which it has read, so that an error can name the
+// part of the image that is missing.
+type manifestReader struct {
+	local *Local
+	repo  string
+	seen  []string // the digests of the manifests that were read
+}
+
+// read returns a manifest that the repository has, and caches it.
+func (r *manifestReader) read(ctx context.Context, digest string) (registry.Manifest, error) {
+	if m, ok := r.cached(digest); ok {
+		r.seen = append(r.seen, digest)
+		return m, nil
+	}
+
+	m, err := r.local.Registry.Manifest(ctx, r.repo, digest)
+	if err != nil {
+		return m, err
+	}
+	if err := r.local.Store.PutManifests(store.Manifest(m)); err != nil {
+		return m, err
+	}
+	r.seen = append(r.seen, digest)
+	return m, nil
+}
+
+// cached returns a manifest from the cache. ok is true only if the store confirms that this repository has it.
+func (r *manifestReader) cached(digest string) (_ registry.Manifest, ok bool) {
+	m, err := r.local.Store.Manifest(digest)
+	if err != nil {
+		return registry.Manifest{}, false
+	}
+	isInRepository, err := r.local.Store.Marked(r.repo, store.HasManifest, digest)
+	return registry.Manifest(m), err == nil && isInRepository
+}
+
+// seenManifests yields the manifests that were read, as far as the cache still has them.
+func (r *manifestReader) seenManifests(yield func(registry.Manifest) bool) {
+	for _, digest := range r.seen {
+		m, err := r.local.Store.Manifest(digest)
+		if err != nil {
+			continue
+		}
+		if !yield(registry.Manifest(m)) {
+			return
 		}
 	}
-	return target, closure, asIncompleteError(seenManifests, err)
 }
 
 // checkAndRecord checks that the registry has the blobs of a closure, and then records in the store that the

@@ -20,12 +20,11 @@ type recentTargets struct {
 	targets lru.Cache[string, struct{}] // by ref and digest
 }
 
-// findAndRemember returns the descriptor of the record's image, former image or referrer with the given digest, or
-// nil if there is none. Unlike the function targetOf, it also finds a former image that has dropped out of the
-// record's history while a site was reading it. It remembers each target that it returns, unless the tag is
-// deleted.
+// findAndRemember returns the descriptor of the record's image, former image or referrer with the given digest,
+// or nil if there is none. It remembers each target that it returns, unless the tag is deleted. So it also finds
+// a former image that has dropped out of the record's history while a site was reading it.
 func (r *recentTargets) findAndRemember(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
-	target := targetOf(rec, digest)
+	target := targetOf(rec, digest) // nil unless the record lists the digest
 	if rec == nil || catalog.Tombstone(rec) {
 		return target
 	}
@@ -37,6 +36,7 @@ func (r *recentTargets) findAndRemember(rec *catalogv1.Record, digest string) *c
 	}
 
 	key := catalog.RefOf(rec).String() + "@" + digest
+	// Only a full history can have dropped an image.
 	if target == nil && catalog.HistoryFull(rec) && r.targets.Contains(key) {
 		target = &catalogv1.Descriptor{Digest: digest}
 	}

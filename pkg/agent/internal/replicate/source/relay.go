@@ -44,7 +44,8 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 	}
 
 	health := srv.Local.Checks.State()
-	if health.Err != nil && srv.Env.Since(health.Since) > maxRegistryOutage {
+	isDown := health.Err != nil
+	if isDown && srv.Env.Since(health.Since) > maxRegistryOutage {
 		return false
 	}
 
@@ -57,16 +58,20 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 
 	switch pending.GetState() {
 	case refs.Waiting, refs.Delivering, refs.Failed:
-		if !pending.GetRefused() {
-			return true
-		}
-		if pending.GetAttempts() >= maxRefusals {
-			return false
-		}
-		// The registry has refused the image a few times, but is still expected to get it, unless the ref is
-		// blocked. A blocked ref waits until the registry accepts another ref, which can take long. During an
-		// outage a blocked ref is still expected, because the check above has shown that the outage is short.
-		return health.Err != nil || !srv.Refs.IsBlocked(ref)
+		// A delivery is running or due.
+	default:
+		return false
 	}
-	return false
+
+	switch {
+	case !pending.GetRefused():
+		return true
+	case pending.GetAttempts() >= maxRefusals:
+		return false
+	case isDown:
+		return true // The outage is still short, so the next attempts may succeed.
+	default:
+		// A blocked ref waits until the registry accepts another ref, which can take long.
+		return !srv.Refs.IsBlocked(ref)
+	}
 }

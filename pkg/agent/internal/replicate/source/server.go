@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -100,16 +99,24 @@ func (srv *Server) readFromAnyRepository(
 
 	err = transferError(err)
 	if errors.Is(err, transfer.ErrNotFound) {
-		// The store returns the names that the repositories have in the registry, but read expects a name of the
-		// catalog. So use only a repository whose name is the same in both.
-		store := srv.Local.Store
-		otherRepos, _ := store.BlobRepositories(digest)
-		i := slices.IndexFunc(otherRepos, func(other string) bool { return other != repo && store.Name(other) == other })
-		if i >= 0 && read(ctx, otherRepos[i]) == nil {
+		if other, ok := srv.otherRepositoryWith(digest, repo); ok && read(ctx, other) == nil {
 			return nil
 		}
 	}
 	return err
+}
+
+// otherRepositoryWith returns a repository besides except that has a blob, according to the store.
+func (srv *Server) otherRepositoryWith(digest, except string) (repo string, ok bool) {
+	// These are the names that the repositories have in the registry, but the caller needs a name of the catalog.
+	// So only a repository whose name is the same in both can be used.
+	names, _ := srv.Local.Store.BlobRepositories(digest)
+	for _, name := range names {
+		if name != except && srv.Local.Store.Name(name) == name {
+			return name, true
+		}
+	}
+	return "", false
 }
 
 // whileAnswering returns the context for a request to this site's registry that another site is waiting for.
@@ -117,7 +124,8 @@ func (srv *Server) readFromAnyRepository(
 // If no other site can have the content, the request may take as long as the registry needs. The caller must
 // call answered when the registry has answered.
 func (srv *Server) whileAnswering(ctx context.Context) (_ context.Context, answered func()) {
-	if srv.Config.Headquarters() && len(srv.otherMembers()) == 0 {
+	isOnlySource := srv.Config.Headquarters() && len(srv.otherMembers()) == 0
+	if isOnlySource {
 		return ctx, func() {}
 	}
 	return srv.Local.Checks.WhileAnswering(ctx)
@@ -237,22 +245,27 @@ func (srv *Server) manifestOrFind(
 func (srv *Server) manifestForCaller(
 	ctx context.Context, caller *transferv1.Caller, purpose *transferv1.Purpose, digest string,
 ) (store.Manifest, error) {
-	// Search only in this group and below it if the caller is above. The leader of headquarters searches in the
-	// same way for its members.
-	sameGroup := caller.GetGroup() == srv.Config.Group
 	isCallerAbove := strings.HasPrefix(srv.Config.Group, caller.GetGroup()+"/")
-	asksHeadquartersLeader := sameGroup && srv.Config.Headquarters() && srv.Node.IsRoot()
-	if isCallerAbove || asksHeadquartersLeader {
-		return srv.nearbyManifest(ctx, purpose, digest)
-	}
+	isCallerMember := caller.GetGroup() == srv.Config.Group
 
-	// Search all sources if the caller is below. The carrier, which fetches over the group's link, does the same
-	// for its members. They receive a record at the same time as the carrier, and may ask before it has the manifest.
-	asksCarrier := sameGroup && srv.Node.Roster().IsCarrier && !srv.Config.Headquarters()
-	if !sameGroup || asksCarrier {
+	switch {
+	case isCallerAbove:
+		// Search only in this group and below it.
+		return srv.nearbyManifest(ctx, purpose, digest)
+	case !isCallerMember:
+		// The caller is below, so search all sources.
+		return srv.ManifestFromPeers(ctx, purpose, digest)
+	case !srv.fetchesForGroup():
+		// For the members, only one site of the group searches.
+		return store.Manifest{}, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
+	case srv.Config.Headquarters():
+		// This site is the leader of headquarters, which has no group above it.
+		return srv.nearbyManifest(ctx, purpose, digest)
+	default:
+		// This site is the carrier, which fetches over the group's link. The members receive a record at the same
+		// time as the carrier, and may ask before it has the manifest.
 		return srv.ManifestFromPeers(ctx, purpose, digest)
 	}
-	return store.Manifest{}, fmt.Errorf("manifest %s: %w", digest, transfer.ErrNotFound)
 }
 
 // nearbyManifest requests a manifest from the other members, and then from groups below.

@@ -191,18 +191,28 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 		_ = b.flight.Wait(ctx)
 	}
 
-	// Evict is deferred first, so that it runs last: after the reader and the flight have released the blob.
-	isNeeded := b.neededOnDemand || !b.sites.IsLeaf()
-	if result == nil && !isNeeded {
-		if err := b.flight.Wait(ctx); err == nil {
-			defer spool.Evict(b.req.Digest)
-		}
+	shouldEvict := result == nil && b.isEvictable(ctx)
+	sent, saved = b.release()
+	if shouldEvict {
+		spool.Evict(b.req.Digest) // This must come after the release of the blob.
 	}
+	return sent, saved
+}
 
+// isEvictable reports whether nobody needs the blob in the spool after its upload. In that case it waits until the
+// fetch has ended, and returns false if that has failed.
+func (b *spooledBlob) isEvictable(ctx context.Context) bool {
+	if b.neededOnDemand || !b.sites.IsLeaf() {
+		return false
+	}
+	return b.flight.Wait(ctx) == nil
+}
+
+// release closes the reader and releases the flight. It returns how many bytes each site has sent, and how many
+// a delta has saved.
+func (b *spooledBlob) release() (sent map[string]int64, saved int64) {
 	defer b.flight.Release()
 	_ = b.Reader.Close()
-
-	// Gave returns how many bytes each site has sent.
 	return b.flight.Gave(), b.flight.Saved()
 }
 

@@ -138,14 +138,18 @@ func (s *smallBlobs) put(key string, content []byte, wasRequested bool) {
 	}
 }
 
+// errReadNormally tells the caller of ReadSmall to read the blob in the ordinary way. Package transfer expects
+// ErrSize as that signal.
+var errReadNormally = transfer.ErrSize
+
 // ReadSmall returns the content of a small blob in this site's registry, from memory if possible. The caller
 // must not modify the result.
 //
-// The error transfer.ErrSize is a signal that the caller should read the blob in the ordinary way. ReadSmall returns
-// it if the blob is not small, if the registry's copy differs or may be damaged, or if the read breaks off.
+// It returns errReadNormally if the blob is not small, if the registry's copy differs or may be damaged, or if the
+// read breaks off.
 func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int64) ([]byte, error) {
 	if !isSmall(size) {
-		return nil, transfer.ErrSize
+		return nil, errReadNormally
 	}
 
 	small := &srv.Local.small
@@ -161,12 +165,9 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 
 	body, err := srv.OpenBlob(ctx, repo, digest, 0, size)
 	refusal, isRefusal := errors.AsType[*registry.Error](err)
-	if isRefusal && refusal.Status == http.StatusRequestedRangeNotSatisfiable {
-		return nil, transfer.ErrSize
-	}
-
-	if registry.MayBeDamage(err) {
-		return nil, transfer.ErrSize
+	isRangeRefused := isRefusal && refusal.Status == http.StatusRequestedRangeNotSatisfiable
+	if isRangeRefused || registry.MayBeDamage(err) {
+		return nil, errReadNormally
 	}
 	if err != nil {
 		return nil, err
@@ -175,10 +176,11 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 
 	content := make([]byte, size)
 	if _, err := io.ReadFull(body, content); err != nil {
-		return nil, transfer.ErrSize
+		return nil, errReadNormally
 	}
+	// Of hashes the content with the algorithm of the expected digest.
 	if digests.Of(content, digest) != digest {
-		return nil, errors.Join(transfer.ErrSize, srv.Local.Registry.MarkSuspect(digest))
+		return nil, errors.Join(errReadNormally, srv.Local.Registry.MarkSuspect(digest))
 	}
 	small.put(key, content, true /* wasRequested */)
 	return content, nil
@@ -187,23 +189,25 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 // checkByReading is like Registry.CheckBlob, for a blob that other sites are about to fetch. It checks a small
 // blob by reading it, and caches it for those sites.
 func (l *Local) checkByReading(ctx context.Context, repo, digest string, size int64) (int64, error) {
-	if isSmall(size) && !l.Registry.IsSuspect(digest) && l.small.reserve(int(size)) {
-		defer l.small.release(int(size))
-		content, hasExpectedSize := l.readWhole(ctx, repo, digest, size)
-		if hasExpectedSize && digests.Of(content, digest) == digest {
+	// A suspect blob is one whose copy in the registry may be damaged.
+	isCacheable := isSmall(size) && !l.Registry.IsSuspect(digest)
+	if !isCacheable || !l.small.reserve(int(size)) {
+		return l.Registry.CheckBlob(ctx, repo, digest, size)
+	}
+	defer l.small.release(int(size))
+
+	if content, hasExpectedSize := l.readWhole(ctx, repo, digest, size); hasExpectedSize {
+		if digests.Of(content, digest) == digest {
 			l.small.put(smallKey(repo, digest, size), content, false /* wasRequested */)
 			return size, nil
 		}
-
-		// The size is right but the digest is wrong, so the registry's copy is suspect.
-		if hasExpectedSize {
-			if err := l.Registry.MarkSuspect(digest); err != nil {
-				return 0, err
-			}
+		// The size is right, but the digest is wrong.
+		if err := l.Registry.MarkSuspect(digest); err != nil {
+			return 0, err
 		}
 	}
 
-	// CheckBlob handles all other blobs, and finds out what is wrong if the read has failed.
+	// The read has failed, and CheckBlob finds out what is wrong.
 	return l.Registry.CheckBlob(ctx, repo, digest, size)
 }
 

@@ -44,20 +44,25 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 	}
 	defer w.openLock.Unlock()
 
-	old := w.currentPassage()
-	if old != nil && off >= old.Begin() {
-		return old, nil
-	}
-	closed := w.endPassage(old)
-	if closed {
-		return nil, store.ErrClosed
+	current := w.currentPassage()
+	if current != nil && off >= current.Begin() {
+		return current, nil
 	}
 
+	// There is no passage, or it begins too late.
+	if isWindowClosed := w.endPassage(current); isWindowClosed {
+		return nil, store.ErrClosed
+	}
+	return w.startPassage(ctx, off)
+}
+
+// startPassage starts a passage at off, and makes it the current one. The caller must hold w.openLock.
+func (w *window) startPassage(ctx context.Context, off int64) (*transfer.Passage, error) {
 	passage, err := w.sites.Fetcher.Pass(ctx, w.req, off)
 	if errors.Is(err, transfer.ErrElsewhere) {
 		// Another delivery has fetched the blob, so it may be in the registry now. ErrChanged makes this
 		// delivery plan again, and it can then mount the blob.
-		err = fmt.Errorf("%w: %w", causes.ErrChanged, err)
+		return nil, fmt.Errorf("%w: %w", causes.ErrChanged, err)
 	}
 	if err != nil {
 		return nil, err
@@ -75,8 +80,8 @@ func (w *window) openPassage(ctx context.Context, off int64) (*transfer.Passage,
 }
 
 // endPassage releases a passage, and adds its bytes to sent and saved. It does nothing if the passage is nil or is
-// no longer the current one. In either case, closed says whether the window is closed.
-func (w *window) endPassage(passage *transfer.Passage) (closed bool) {
+// no longer the current one, because another goroutine has ended it. It always reports whether the window is closed.
+func (w *window) endPassage(passage *transfer.Passage) (isWindowClosed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -99,7 +104,7 @@ func (w *window) Wait(ctx context.Context, off int64) (int64, error) {
 	}
 	n, err := passage.Wait(ctx, off)
 	if err != nil {
-		w.endPassage(passage)
+		w.endPassage(passage) // The next call starts a new one.
 		return 0, err
 	}
 	return n, nil

@@ -33,58 +33,50 @@ func (s *Sweeper) listRepositories(ctx context.Context) (repos []string, err err
 
 // discoverRepositories returns the repositories to sweep in addition to those that have records in the
 // catalog. The result may contain duplicates.
-//
-// At headquarters, it lists the pending baselines, and returns:
-//
-//   - the repositories that the registry lists, or that the configuration names;
-//   - the repositories with a pending baseline;
-//   - knownRepositories, if the registry's list has failed or has never been read completely.
-//
-// Below headquarters, it returns the registry's repositories in the first sweep, and nothing later. The first
-// sweep reads them to find blobs that deliveries can mount instead of fetching them.
 func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
-	if !s.Config.Headquarters() {
-		if !s.isFirstSweep {
-			return nil
-		}
-		found, err := s.listRepositories(ctx)
-		if err != nil {
-			s.noteFailure(ctx, repositoryList, err)
-		}
-		return found
+	if s.Config.Headquarters() {
+		return s.discoverAndListBaselines(ctx)
 	}
 
+	// Below headquarters, only the first sweep reads the registry's other repositories. It does so to find blobs
+	// that deliveries can mount instead of fetching them.
+	if !s.isFirstSweep {
+		return nil
+	}
+	found, err := s.listRepositories(ctx)
+	if err != nil {
+		s.noteFailure(ctx, repositoryList, err)
+	}
+	return found
+}
+
+// discoverAndListBaselines is discoverRepositories at headquarters. It returns the repositories that the registry
+// lists, those that the configuration names, and those with a pending baseline. It also lists the pending
+// baselines.
+func (s *Sweeper) discoverAndListBaselines(ctx context.Context) []string {
 	if err := s.Baseline.NoteInstalled(ctx); err != nil {
 		s.noteFailure(ctx, repositoryList, err)
 		return nil
 	}
 
-	// A registry may refuse to list its repositories. That is no failure if the configuration names them.
 	lossesBefore := s.Baseline.LastLoss().Losses
 	configured := s.Config.Registry.Repositories.List()
-	found, err := s.listRepositories(ctx)
-	switch {
-	case err == nil:
-	case causes.Refuses(err) && len(configured) > 0:
-		s.Logger.Debug("the registry does not list its repositories; those in registry.repositories are swept",
-			"error", err)
-	case causes.Refuses(err):
-		s.noteFailure(ctx, repositoryList,
-			fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
-	default:
-		s.noteFailure(ctx, repositoryList, err)
+	found, listErr := s.listRepositories(ctx)
+	if listErr != nil {
+		s.noteListFailure(ctx, listErr, len(configured) > 0)
 	}
 	if s.unavailableErr != nil {
 		return nil
 	}
 
-	if err != nil || !s.Baseline.ReposListed() {
+	// If the list has failed, or has never been read completely, add the repositories that are known without it.
+	if listErr != nil || !s.Baseline.ReposListed() {
 		found = append(found, s.knownRepositories()...)
 	}
 
 	// The list is not complete if the registry has lost its content, by a wipe or a restore, while it was
 	// being read.
-	isComplete := err == nil && lossesBefore == s.Baseline.LastLoss().Losses
+	isComplete := listErr == nil && lossesBefore == s.Baseline.LastLoss().Losses
 	if err := s.Baseline.EnterBaseline(found, configured, isComplete); err != nil {
 		s.noteFailure(ctx, repositoryList, err)
 		return nil
@@ -95,6 +87,21 @@ func (s *Sweeper) discoverRepositories(ctx context.Context) []string {
 	toList := slices.DeleteFunc(slices.Clone(pending), func(repo string) bool { return s.unreadBefore[repo] != nil })
 	s.listBaselines(ctx, toList)
 	return slices.Concat(found, configured, pending)
+}
+
+// noteListFailure handles an error of the list of repositories at headquarters. A registry may refuse that list.
+// That is no failure if the configuration names the repositories.
+func (s *Sweeper) noteListFailure(ctx context.Context, err error, areConfigured bool) {
+	switch {
+	case !causes.Refuses(err):
+		s.noteFailure(ctx, repositoryList, err)
+	case areConfigured:
+		s.Logger.Debug("the registry does not list its repositories; those in registry.repositories are swept",
+			"error", err)
+	default:
+		s.noteFailure(ctx, repositoryList,
+			fmt.Errorf("%w; if it can't be allowed, name the repositories in registry.repositories", err))
+	}
 }
 
 // listBaselines lists the baselines of repositories, several at a time. A baseline that can't be listed stays
@@ -171,17 +178,7 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) (alive bool) {
 	changed, stop := s.Node.Watch()
 	defer stop()
 
-	isNeeded := func() bool {
-		isWaitingForCatalog := !s.Node.HasCatalog() || s.Node.Suspended()
-		if !s.Config.Headquarters() || !isWaitingForCatalog {
-			return false
-		}
-
-		// The registry is new if its repositories were never listed and it has had no wipe or restore.
-		return !s.Baseline.ReposListed() && s.Baseline.LastLoss().At.IsZero()
-	}
-
-	for failures := 0; isNeeded(); failures++ {
+	for failures := 0; s.needsFirstBaseline(); failures++ {
 		// This is not a sweep, but discoverRepositories needs the state of one: an urgent sweep without
 		// earlier failures.
 		s.Begin(true /* urgent */)
@@ -200,4 +197,15 @@ func (s *Sweeper) makeFirstBaseline(ctx context.Context) (alive bool) {
 		}
 	}
 	return ctx.Err() == nil
+}
+
+// needsFirstBaseline reports whether this is a headquarters that has a new registry, and waits for its catalog.
+func (s *Sweeper) needsFirstBaseline() bool {
+	isWaitingForCatalog := !s.Node.HasCatalog() || s.Node.Suspended()
+	if !s.Config.Headquarters() || !isWaitingForCatalog {
+		return false
+	}
+
+	// The registry is new if its repositories were never listed and it has had no wipe or restore.
+	return !s.Baseline.ReposListed() && s.Baseline.LastLoss().At.IsZero()
 }

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -101,30 +103,27 @@ func (c *changeTracker) isRereadDue(repo string, sweep uint32) bool {
 // checked for all of its refs.
 func (c *changeTracker) referrersMayHaveChanged(repo string) bool {
 	read := c.lastRead[repo]
-	return read.state == "" || read.state != c.states[repo] || read.referrerSweepsLeft > 0
+	wasNeverRead := read.state == ""
+	hasChanged := read.state != c.states[repo]
+	return wasNeverRead || hasChanged || read.referrerSweepsLeft > 0
 }
 
 // recordRead records that a sweep has read all tags of a repository, or has queued them to be read. It also
-// counts down the sweeps that must still check the repository's referrers:
-//
-//   - If skipReferrerChecks is set, the count drops to zero.
-//   - If the repository has changed, the count starts again at ReferrersEvery.
-//
-// The current sweep counts as one of these sweeps. If Harbor lists no state for the repository, the entry in
-// lastRead is removed instead.
+// counts down the sweeps that must still check the repository's referrers. If skipReferrerChecks is set, none must.
 func (c *changeTracker) recordRead(repo string, skipReferrerChecks bool) {
 	state := c.states[repo]
-	read := c.lastRead[repo]
-
 	if state == "" {
+		// Harbor lists no state for the repository, so a later sweep can't tell whether it has changed.
 		delete(c.lastRead, repo)
 		return
 	}
 
+	read := c.lastRead[repo]
 	switch {
 	case skipReferrerChecks:
 		read.referrerSweepsLeft = 0
 	case read.state != state:
+		// The repository has changed, so the checks start again. The current sweep was the first of them.
 		read.referrerSweepsLeft = ReferrersEvery - 1
 	case read.referrerSweepsLeft > 0:
 		read.referrerSweepsLeft--
@@ -146,7 +145,7 @@ func (s *Sweeper) noteReadAndPlanReferrers(repo string) {
 
 	read, ok := changes.lastRead[repo]
 	if !ok {
-		return
+		return // Harbor lists no state for the repository, so recordRead has kept no entry.
 	}
 
 	switch s.depth {
@@ -180,6 +179,7 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 		return
 	}
 
+	// Count an estimate of the list's requests, for the pace of the sweep.
 	s.pace.Requests += 2 + len(found)/harborPageSize
 	// Harbor's lists leave few tags to request. So this sweep takes all of them, instead of a share that
 	// spreads them over several sweeps.
@@ -191,6 +191,7 @@ func (s *Sweeper) readRepositoryStates(ctx context.Context) {
 		}
 	}
 
+	// Forget the repositories that Harbor no longer lists.
 	for repo := range changes.lastRead {
 		if changes.states[repo] == "" {
 			delete(changes.lastRead, repo)
@@ -232,6 +233,7 @@ func (s *Sweeper) isShadowResultCurrent(ref catalog.Ref, served string) bool {
 // sweepUnchangedRepository sweeps a repository that has not changed, without listing its tags. It queues only
 // the refs that have open work, and the refs whose referrers are due for a check.
 func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
+	// A repository is busy if it has a pending ref or an open deletion.
 	if !s.busyRepos[repo] && !s.Changes.referrersMayHaveChanged(repo) {
 		return
 	}
@@ -239,18 +241,14 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 	for record := range s.Desired.Catalog().Repository(repo) {
 		ref := catalog.RefOf(record)
 
-		// With queue.Swept, a worker checks only the tag. With queue.SweptWhole, it checks the referrers, too.
-		cause := queue.Swept
-		requests := 1
-		if isRequired(record) && s.isReferrerCheckDue(ref) {
-			s.probeReferrersAPI(ctx, record)
-			if s.hasReferrersAPI {
-				cause = queue.SweptWhole
-				requests = requestsWithReferrers
-			}
-		}
-
-		if cause == queue.Swept && !s.Reconciler.HasOpenWork(ref) {
+		var cause queue.Cause
+		var requests int
+		switch {
+		case s.mustCheckReferrers(ctx, record):
+			cause, requests = queue.SweptWhole, requestsWithReferrers // A worker checks the tag and its referrers.
+		case s.Reconciler.HasOpenWork(ref):
+			cause, requests = queue.Swept, 1 // A worker checks only the tag.
+		default:
 			continue
 		}
 
@@ -260,6 +258,16 @@ func (s *Sweeper) sweepUnchangedRepository(ctx context.Context, repo string) {
 		s.Queue.AddFor(queue.KeyOf(ref), cause)
 	}
 	s.Changes.recordRead(repo, false /* skipReferrerChecks */)
+}
+
+// mustCheckReferrers reports whether the referrers of a record are due for a check, and the registry has the API
+// that lists them. It may send a request to find out the latter.
+func (s *Sweeper) mustCheckReferrers(ctx context.Context, record *catalogv1.Record) bool {
+	if !isRequired(record) || !s.isReferrerCheckDue(catalog.RefOf(record)) {
+		return false
+	}
+	s.probeReferrersAPI(ctx, record)
+	return s.hasReferrersAPI
 }
 
 // needsPullRuleCheck reports whether this sweep must check if Harbor refuses to serve the tags of a

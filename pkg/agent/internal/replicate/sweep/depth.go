@@ -72,6 +72,8 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 	//
 	//   - in a quick sweep, all recent records;
 	//   - in a regular sweep, the recent records that are new since the last sweep.
+	//
+	// s.share selects the further tags whose turn it is. In a whole sweep, all tags are due in any case.
 	switch s.depth {
 	case depthQuick:
 		s.changedAfter = s.Desired.BeforeRecent(snap)
@@ -85,19 +87,24 @@ func (s *Sweeper) chooseDepth(neverSwept bool) {
 
 	s.share.Tags = 0 // compareNames counts the tags again
 	s.siblingBudget = env.Bound(s.Env, maxSiblingTags)
+	s.busyRepos = s.findBusyRepos(snap)
+}
 
-	// A repository is busy if it has a pending ref or an open deletion from this site. An open deletion is a
-	// tag that has disappeared from a registry of headquarters but is still in the catalog.
-	s.busyRepos = map[string]bool{}
+// findBusyRepos returns the repositories that have a pending ref or an open deletion from this site. An open
+// deletion is a tag that has disappeared from a registry of headquarters but is still in the catalog.
+func (s *Sweeper) findBusyRepos(snap *catalog.Snapshot) map[string]bool {
+	busy := map[string]bool{}
 	pending, _ := s.Refs.AllPending()
 	for _, p := range pending {
-		s.busyRepos[p.GetRepository()] = true
+		busy[p.GetRepository()] = true
 	}
 	for d := range snap.AllDeletions() {
+		// A deletion with Expires is not propagated, so it needs no further work.
 		if d.GetSite() == s.Config.Site && !d.GetExpires() {
-			s.busyRepos[d.GetRepository()] = true
+			busy[d.GetRepository()] = true
 		}
 	}
+	return busy
 }
 
 // listing is the result of comparing one repository's list of tags with the catalog, and the state of its
@@ -134,7 +141,7 @@ type listing struct {
 var checksumSeed = maphash.MakeSeed()
 
 // compareNames compares the names in a repository's list of tags with the catalog. It is cheap, because it
-// decodes no record and reads no stored state. It also adds the repository to the count of tags in s.share.
+// decodes no record and reads no stored state. It also adds the repository's cost to s.share.Tags.
 func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	type entry struct {
 		tag, served string
@@ -163,18 +170,26 @@ func (s *Sweeper) compareNames(repo string, tags map[string]string) listing {
 	result.size = len(tags) + onlyInCatalog
 	result.differences = result.size - len(result.hasRecord)
 
-	// s.share.Tags estimates the requests of a round, which is the series of sweeps that gives each tag its turn.
-	// A tag without a listed digest costs one request. A tag with a listed digest costs only the check of its
-	// referrers, once in ReferrersEvery rounds.
-	withoutDigest := len(tags) - withDigest
-	s.share.Tags += withoutDigest + withDigest*requestsWithReferrers/ReferrersEvery
-
-	lastChecksum, wasQuiet := s.quietChecksums[repo]
-	isUnchanged := wasQuiet && lastChecksum == result.checksum && tags != nil
-	if isUnchanged && s.depth == depthRegular {
-		result.isQuiet = !s.busyRepos[repo] && !s.Changes.isRereadDue(repo, s.number)
-	}
+	s.share.Tags += requestsPerRound(len(tags)-withDigest, withDigest)
+	wasListed := tags != nil
+	result.isQuiet = wasListed && s.isStillQuiet(repo, result.checksum)
 	return result
+}
+
+// requestsPerRound estimates the requests for the tags of a repository in a round, which is the series of sweeps
+// that gives each tag its turn. A tag whose digest the list does not show costs one request. A tag with a listed
+// digest costs only the check of its referrers, once in ReferrersEvery rounds.
+func requestsPerRound(tagsWithoutDigest, tagsWithDigest int) int {
+	return tagsWithoutDigest + tagsWithDigest*requestsWithReferrers/ReferrersEvery
+}
+
+// isStillQuiet returns the value of listing.isQuiet for a repository whose lists have the given checksum.
+func (s *Sweeper) isStillQuiet(repo string, checksum uint64) bool {
+	quietChecksum, wasQuiet := s.quietChecksums[repo]
+	if s.depth != depthRegular || !wasQuiet || quietChecksum != checksum {
+		return false
+	}
+	return !s.busyRepos[repo] && !s.Changes.isRereadDue(repo, s.number)
 }
 
 // noRecord stands for the revision of a tag that has no record.
@@ -258,20 +273,12 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 		s.share.Tags = tagCount
 	}()
 
-	canContinue := func() bool {
-		if ctx.Err() != nil || s.unavailableErr != nil {
-			return false
-		}
-		isSweepRequested := len(s.Stale) > 0
-		return !isSweepRequested && time.Now().Before(deadline)
-	}
-
 	for {
 		for repo := range s.postponed {
 			if s.Refs.IsDeferred(repo) {
-				continue
+				continue // Some of its records are not queued yet, because the queue was full.
 			}
-			if !canContinue() || !s.Queue.Admits() {
+			if s.mustEndDrain(ctx, deadline) || !s.Queue.Admits() {
 				break
 			}
 			s.sweepRepository(ctx, repo)
@@ -280,13 +287,23 @@ func (s *Sweeper) drain(ctx context.Context, deadline time.Time) {
 		s.advanceComparison()
 
 		isFinished := len(s.postponed) == 0 && !s.Comparing()
-		if isFinished || !canContinue() {
+		if isFinished || s.mustEndDrain(ctx, deadline) {
 			return
 		}
 		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 	}
+}
+
+// mustEndDrain reports whether drain must end although it has work left.
+func (s *Sweeper) mustEndDrain(ctx context.Context, deadline time.Time) bool {
+	if ctx.Err() != nil || s.unavailableErr != nil {
+		return true
+	}
+	// Stale is a channel. Its length shows a request for a sweep without consuming it.
+	isSweepRequested := len(s.Stale) > 0
+	return isSweepRequested || !time.Now().Before(deadline)
 }
 
 // advanceComparison notes the progress of an urgent sweep's comparison of the registry with the catalog:

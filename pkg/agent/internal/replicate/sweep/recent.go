@@ -92,37 +92,40 @@ func (s *Sweeper) WatchRecent(ctx context.Context) {
 	tracker := recentTracker{due: map[string]dueRepository{}}
 	pause := recentPollInterval
 	for wait.Sleep(ctx, pause) {
-		pause = recentPollInterval
-
-		// Skip the poll if Harbor's list does not reflect changes, if an urgent sweep is still comparing the
-		// registry with the catalog, or if the registry's last check has failed.
-		if !s.harborListsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
-			continue
-		}
-
-		list, err := s.Registry.RecentRepositories(ctx)
-		if err != nil {
-			s.Logger.Debug("Harbor did not list which repositories changed", "error", err)
-			continue
-		}
-		tracker.update(list)
-
-		requests := 0
-		for _, name := range tracker.dueInOrder() {
-			if requests >= maxRecentRequests {
-				break
-			}
-			delete(tracker.due, name)
-			n, err := s.queueChanged(ctx, name)
-			requests += n
-			if err != nil && !errors.Is(err, registry.ErrNotFound) {
-				s.Logger.Debug("a changed repository is left to the next sweep", "repository", name, "error", err)
-			}
-		}
-
+		requests := s.pollRecent(ctx, &tracker)
 		// If one large repository has exceeded the limit, a longer pause keeps the average rate of requests.
-		pause = max(pause, recentPollInterval*time.Duration(requests)/maxRecentRequests)
+		pause = max(recentPollInterval, recentPollInterval*time.Duration(requests)/maxRecentRequests)
 	}
+}
+
+// pollRecent polls Harbor once, and reads the due repositories until maxRecentRequests are spent. It returns an
+// estimate of the requests for these repositories.
+func (s *Sweeper) pollRecent(ctx context.Context, tracker *recentTracker) (requests int) {
+	// Skip the poll if Harbor's list does not reflect changes, if an urgent sweep is still comparing the registry
+	// with the catalog, or if the registry's last check has failed.
+	if !s.harborListsChanges.Load() || s.Comparing() || s.Checks.State().Err != nil {
+		return 0
+	}
+
+	list, err := s.Registry.RecentRepositories(ctx)
+	if err != nil {
+		s.Logger.Debug("Harbor did not list which repositories changed", "error", err)
+		return 0
+	}
+	tracker.update(list)
+
+	for _, name := range tracker.dueInOrder() {
+		if requests >= maxRecentRequests {
+			break
+		}
+		delete(tracker.due, name)
+		n, err := s.queueChanged(ctx, name)
+		requests += n
+		if err != nil && !errors.Is(err, registry.ErrNotFound) {
+			s.Logger.Debug("a changed repository is left to the next sweep", "repository", name, "error", err)
+		}
+	}
+	return requests
 }
 
 // queueChanged queues the new and the moved tags of a repository. name is the repository's name in the
@@ -139,31 +142,42 @@ func (s *Sweeper) queueChanged(ctx context.Context, name string) (requests int, 
 		return 0, nil
 	}
 
-	tags, err := s.Registry.TagDigests(ctx, repo)
+	// If the list fails, any tags that it has returned are still handled.
+	tags, listErr := s.Registry.TagDigests(ctx, repo)
 	requests = 2 + len(tags)/harborPageSize
 	for tag, served := range tags {
 		ref := catalog.Ref{Repository: repo, Tag: tag}
-		if _, isFallback := registry.IsFallbackTag(tag); isFallback || !s.Desired.Publishes(ref) {
-			continue
-		}
-
-		stored, err := s.Refs.Stored(ref)
+		mayBePush, err := s.isNewOrMoved(ref, served)
 		if err != nil {
 			return requests, err
 		}
-		_, rec := s.Desired.Record(ref)
-		if stored.Existing {
-			continue // The registry had the tag before the agent was installed.
-		}
-
-		// stored.Base is the digest that this site has last recorded for the tag. served is empty if Harbor's
-		// list does not show the digest.
-		isNew := stored.Base == "" && catalog.TagDigest(rec) == ""
-		hasMoved := served != "" && served != stored.Base && served != catalog.TagDigest(rec)
-		if isNew || hasMoved {
+		if mayBePush {
 			requests++
 			s.Queue.AddUnlessWaiting(queue.KeyOf(ref))
 		}
 	}
-	return requests, err
+	return requests, listErr
+}
+
+// isNewOrMoved reports whether a listed tag may be published, and is new or points to a new image. served is its
+// digest, or empty if Harbor's list does not show that.
+func (s *Sweeper) isNewOrMoved(ref catalog.Ref, served string) (bool, error) {
+	// A fallback tag only lists the referrers of an image.
+	if _, isFallback := registry.IsFallbackTag(ref.Tag); isFallback || !s.Desired.Publishes(ref) {
+		return false, nil
+	}
+
+	stored, err := s.Refs.Stored(ref)
+	if err != nil {
+		return false, err
+	}
+	if stored.Existing {
+		return false, nil // The registry had the tag before the agent was installed.
+	}
+
+	// stored.Base is the digest that this site has last recorded for the tag.
+	_, rec := s.Desired.Record(ref)
+	isNew := stored.Base == "" && catalog.TagDigest(rec) == ""
+	hasMoved := served != "" && served != stored.Base && served != catalog.TagDigest(rec)
+	return isNew || hasMoved, nil
 }
