@@ -53,7 +53,9 @@ func (e *Enrollment) chooseParents(ctx context.Context, responder contact, adver
 
 // probeParents returns one address for each site of parentGroup that answers. It also returns the addresses that
 // probably belong to a parent which is down.
-func (e *Enrollment) probeParents(ctx context.Context, parentGroup string, responder contact, advertised []string) (parents []string) {
+func (e *Enrollment) probeParents(
+	ctx context.Context, parentGroup string, responder contact, advertised []string,
+) (parents []string) {
 	isResponderParent := responder.id.Group == parentGroup
 	hasAddress := map[string]bool{} // by site
 	for _, c := range e.probe(ctx, responder, advertised) {
