@@ -87,7 +87,8 @@ func (dr *Deliverer) LacksSkipped() bool {
 // It checks the whole history of the record, and does not stop at the image that the tag has here. The history
 // is not strictly ordered by age, because an image moves to its front while a release names that image.
 func (dr *Deliverer) NoteSkipped(wanted *catalogv1.Record) error {
-	if !dr.Desired.HasOtherMaster() || catalog.TagDigest(wanted) == "" {
+	isDeleted := catalog.TagDigest(wanted) == ""
+	if !dr.Desired.HasOtherMaster() || isDeleted {
 		return nil
 	}
 
@@ -121,33 +122,42 @@ func (dr *Deliverer) FetchSkipped(ctx context.Context, ref catalog.Ref) error {
 	}
 
 	_, wanted := dr.Desired.Record(ref)
-	// Each round first stores what is left, so that a later attempt continues there.
-	for remaining := dr.skippedStillWanted(ref); ; remaining = remaining[1:] {
-		if err := dr.storeSkipped(ref, remaining); err != nil {
-			return err
-		}
-		if len(remaining) == 0 {
-			return nil
-		}
+	digests := dr.skippedStillWanted(ref)
+	if err := dr.storeSkipped(ref, digests); err != nil {
+		return err
+	}
+
+	for i, digest := range digests {
 		if _, current := dr.Desired.Record(ref); current.GetRevision() != wanted.GetRevision() {
 			// The new record may be a rollback, which must go first.
 			return causes.ErrChanged
 		}
-
-		err := dr.fetchSkippedImage(ctx, wanted, remaining[0])
-		switch {
-		case err == nil:
-			// Continue with the next image.
-		case refs.WaitsFor(err, queue.Permit):
+		if err := dr.fetchOrGiveUp(ctx, ref, wanted, digest); err != nil {
 			return err
-		case errors.As(err, new(*registry.Error)) && causes.LastsForImage(dr.Tracer.Explain(ref, err)):
-			// Another attempt would fail in the same way, so give up this image.
-			dr.Events.ReportError("Lost", ref.String(), "its earlier image "+remaining[0]+" stays only at another master: ", err)
-		default:
-			dr.Logger.Debug("an earlier image was not fetched", "ref", ref.String(), "digest", remaining[0], "error", err)
-			return &refs.Wait{For: queue.Timeout, After: skippedRetry}
+		}
+		// Store what is left, so that a later attempt continues there.
+		if err := dr.storeSkipped(ref, digests[i+1:]); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+// fetchOrGiveUp fetches one skipped image. It returns nil if the image needs no further attempt, and otherwise a
+// *refs.Wait.
+func (dr *Deliverer) fetchOrGiveUp(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, digest string) error {
+	err := dr.fetchSkippedImage(ctx, wanted, digest)
+	if err == nil || refs.WaitsFor(err, queue.Permit) {
+		return err
+	}
+
+	isRefusedForGood := errors.As(err, new(*registry.Error)) && causes.LastsForImage(dr.Tracer.Explain(ref, err))
+	if isRefusedForGood {
+		dr.Events.ReportError("Lost", ref.String(), "its earlier image "+digest+" stays only at another master: ", err)
+		return nil
+	}
+	dr.Logger.Debug("an earlier image was not fetched", "ref", ref.String(), "digest", digest, "error", err)
+	return &refs.Wait{For: queue.Timeout, After: skippedRetry}
 }
 
 // everHadImage reports whether the store lists the image in the repository. That includes an image that

@@ -13,21 +13,20 @@ const maxRolloutChangeAge = 10 * time.Minute
 
 // waitsForOlderTags reports whether the tag must be put after the older tags of its repository. A registry's
 // retention rules treat the last push as the newest image, so the order matters. The embedded registry has no
-// such rules.
+// such rules. Only a tag that moves alone waits, and not one that moves together with the tags of a rollout.
 func (d *delivery) waitsForOlderTags() bool {
 	return d.kind == kindTagAlone && d.deliverer.Config.Registry.Type != "embedded"
 }
 
-// checkTagOrder returns a *refs.Wait if the tag must wait for older tags. Two kinds of tags never wait:
-//
-//   - The tag already points to the image, which only gets new referrers.
-//   - A rollout moves the tag to a new image. The image that this site has last delivered (stored.Base) does
-//     not count as new.
+// checkTagOrder returns a *refs.Wait if the tag must wait for older tags.
 func (d *delivery) checkTagOrder() error {
 	deliverer := d.deliverer
 	digest := d.wanted.GetTarget().GetDigest()
-	if !d.waitsForOlderTags() || d.observed == digest {
+	if !d.waitsForOlderTags() {
 		return nil
+	}
+	if d.observed == digest {
+		return nil // the tag already points to the image, which only gets new referrers
 	}
 
 	stored, err := deliverer.Refs.Stored(d.ref)
@@ -35,27 +34,35 @@ func (d *delivery) checkTagOrder() error {
 		return err
 	}
 
-	record, _ := deliverer.Desired.Record(d.ref)
-	rollout, _ := desired.RolloutOf(record, deliverer.Config.Group, d.observed)
-	justChangedByRollout := desired.ChangedBy(record) != "" &&
-		deliverer.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
-	isRolloutStep := rollout != "" || justChangedByRollout
-	hadImage := stored.Base == digest
-	if isRolloutStep && !hadImage {
-		return nil
+	// stored.Base is the image that this site has last delivered. If that is the wanted one, the tag is only being
+	// put back.
+	isPutBack := stored.Base == digest
+	if d.isRolloutStep() && !isPutBack {
+		return nil // a rollout's new image never waits
 	}
-	return deliverer.Refs.CheckOrder(d.ref, hadImage)
+	return deliverer.Refs.CheckOrder(d.ref, isPutBack)
+}
+
+// isRolloutStep reports whether the tag moves for a rollout, or for a recent rollback.
+func (d *delivery) isRolloutStep() bool {
+	record, _ := d.deliverer.Desired.Record(d.ref)
+	if rollout, _ := desired.RolloutOf(record, d.deliverer.Config.Group, d.observed); rollout != "" {
+		return true
+	}
+	wasChangedByRollout := desired.ChangedBy(record) != ""
+	return wasChangedByRollout && d.deliverer.Env.Since(record.GetPublishedAt().AsTime()) < maxRolloutChangeAge
 }
 
 // checkChartOrder returns a *refs.Wait if the tag belongs to a pushed Helm chart that must wait for the images
 // that were published before it.
 func (d *delivery) checkChartOrder() error {
 	digest := d.wanted.GetTarget().GetDigest()
-	if d.kind != kindTagAlone || d.observed == digest || !refs.WaitsForImages(d.manifests[digest]) {
+	isServedAlready := d.observed == digest
+	if d.kind != kindTagAlone || isServedAlready || !refs.WaitsForImages(d.manifests[digest]) {
 		return nil
 	}
 
-	// A rollout orders its tags by phases instead.
+	// A rollout has its own order of images and charts: see the type phase.
 	record, _ := d.deliverer.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(record, d.deliverer.Config.Group, d.observed)
 	if rollout != "" || desired.ChangedBy(record) != "" {

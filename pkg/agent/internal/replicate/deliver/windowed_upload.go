@@ -42,6 +42,9 @@ type UploadSession struct {
 	Failed int `json:"failed,omitempty"`
 }
 
+// exists reports whether the registry has opened the session.
+func (s UploadSession) exists() bool { return s.Location != "" }
+
 // windowedUpload is the upload of a blob through a window of the spool. It is sent in parts, and continues
 // after a restart. It implements registry.PassingSource.
 type windowedUpload struct {
@@ -139,20 +142,9 @@ func (w *windowedUpload) loadSession() error {
 // maxSessionFailures such failures in a row, it drops the session. An error about the content, such as an
 // exceeded quota, does not count.
 func (w *windowedUpload) noteFailure(err error) {
-	var registryErr *registry.Error
 	w.mu.Lock()
 	defer w.mu.Unlock()
-
-	if w.session.Location == "" || !errors.As(err, &registryErr) {
-		return
-	}
-
-	// The session is suspect if the registry refuses to report it, or reports it and then fails to continue it.
-	isClientError := registryErr.Status >= http.StatusBadRequest && registryErr.Status < http.StatusInternalServerError
-	isServerError := registryErr.Status >= http.StatusInternalServerError
-	refusedToReport := !w.sessionReported && isClientError && !errors.Is(registryErr, registry.ErrTooMany)
-	failedToContinue := w.sessionReported && w.isStuck && isServerError
-	if !refusedToReport && !failedToContinue {
+	if !w.sessionMayBeCause(err) {
 		return
 	}
 
@@ -161,6 +153,23 @@ func (w *windowedUpload) noteFailure(err error) {
 		w.session = UploadSession{}
 	}
 	w.saveSession()
+}
+
+// sessionMayBeCause reports whether the session may be the reason for a failed upload. The caller must hold mu.
+func (w *windowedUpload) sessionMayBeCause(err error) bool {
+	registryErr, isFromRegistry := errors.AsType[*registry.Error](err)
+	if !w.session.exists() || !isFromRegistry {
+		return false
+	}
+
+	isServerError := registryErr.Status >= http.StatusInternalServerError
+	if w.sessionReported {
+		// The registry knows the session, but fails to continue it.
+		return w.isStuck && isServerError
+	}
+	// The registry refuses to report the session, and not just because of its rate limit.
+	isClientError := registryErr.Status >= http.StatusBadRequest && !isServerError
+	return isClientError && !errors.Is(registryErr, registry.ErrTooMany)
 }
 
 // Room implements registry.PassingSource.
@@ -198,22 +207,24 @@ func (w *windowedUpload) Taken(off int64, location string) {
 
 	previous := w.session
 	w.session = UploadSession{Offset: off, Location: location, At: w.delivery.deliverer.Env.Now().UTC()}
-	w.sessionReported = w.sessionReported || location != ""
+	if w.session.exists() {
+		w.sessionReported = true
+	}
 	w.isStuck = off > 0 && off <= previous.Offset
 	if w.isStuck {
 		w.session.Failed = previous.Failed // without progress, the failures keep counting
 	}
 
-	if location != "" || previous.Location != "" {
+	if w.session.exists() || previous.exists() {
 		w.saveSession()
 	}
 }
 
-// saveSession writes the session to the store, or deletes it there if it has no location. The caller must hold
+// saveSession writes the session to the store, or deletes it there if it does not exist. The caller must hold
 // mu.
 func (w *windowedUpload) saveSession() {
 	var value []byte
-	if w.session.Location != "" {
+	if w.session.exists() {
 		value, _ = json.Marshal(w.session)
 	}
 	if err := w.delivery.deliverer.Store.PutValue(w.key, value); err != nil {

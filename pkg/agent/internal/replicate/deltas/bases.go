@@ -85,10 +85,13 @@ func (s *Site) candidates(ctx, sketchCtx context.Context, req transfer.Request) 
 		return list
 	}
 
-	// Add the similar layers of any repository.
+	// Add the similar layers of any repository, if this site still has them.
 	others := s.sketches.findSimilar(target)
 	for _, c := range others[:min(len(others), maxLookups)] {
-		if !inEarlierImage[c.Digest] && s.locate(&c.layer) {
+		if inEarlierImage[c.Digest] {
+			continue
+		}
+		if isHere := s.locate(&c.layer); isHere {
 			list = append(list, c)
 		}
 	}
@@ -137,30 +140,34 @@ func (s *Site) makeMissingSketches(ctx context.Context, list []candidate, target
 // locate then sets l.Repository to that repository, and clears l.Root.
 func (s *Site) locate(l *layer) (found bool) {
 	local := s.Content.Local
-
-	// An arriving layer is first in a flight (a running transfer), then in the spool, and then in the
-	// registry. Check in that order, so that it is not missed while it moves on.
-	_, arriving := s.flightOf(l.Digest)
-	arriving = arriving || s.inSpool(l.Digest)
-	hasBlob, _ := local.Store.HasBlob(l.Repository, l.Digest)
-	hasHold, _ := local.Registry.HasHold(l.Repository, l.Root)
-	purged := s.Content.Desired.Catalog().Purged(l.Repository, l.Root)
-	isPresent := arriving || hasBlob || hasHold
-	if isPresent && !purged {
+	if s.isPresentOrArriving(*l) && !s.Content.Desired.Catalog().Purged(l.Repository, l.Root) {
 		return true
 	}
 
-	// The store returns the names that the repositories have in the registry. These may differ from their
-	// names in the catalog, so only a repository whose name is not changed by the mapping is usable here.
 	repos, _ := local.Store.BlobRepositories(l.Digest)
 	for _, repo := range repos {
-		if repo != registry.HeldRepository && repo != l.Repository && local.Store.Name(repo) == repo {
+		// repo is a name in the registry, but l needs a name in the catalog. So the two must be the same.
+		isCatalogName := repo != registry.HeldRepository && local.Store.Name(repo) == repo
+		if isCatalogName && repo != l.Repository {
 			l.Repository = repo
 			l.Root = ""
 			return true
 		}
 	}
 	return false
+}
+
+// isPresentOrArriving reports whether this site is fetching a layer, or has it in the spool or in its repository.
+// A layer also counts as present if a hold tag protects its image.
+func (s *Site) isPresentOrArriving(l layer) bool {
+	// An arriving layer is first in a flight (a running transfer), then in the spool, and then in the registry.
+	// Check in that order, so that it is not missed while it moves on.
+	if _, isInFlight := s.flightOf(l.Digest); isInFlight || s.inSpool(l.Digest) {
+		return true
+	}
+	hasBlob, _ := s.Content.Local.Store.HasBlob(l.Repository, l.Digest)
+	hasHold, _ := s.Content.Local.Registry.HasHold(l.Repository, l.Root)
+	return hasBlob || hasHold
 }
 
 // flightOf returns the progress of the running transfer of a blob. It returns false if this site is not

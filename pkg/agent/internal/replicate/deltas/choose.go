@@ -64,27 +64,38 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) (isAvailable bool)
 		return false
 	}
 	defer a.trySetAwaited("" /* no layer */)
+	return a.followArrival(ctx, c, flight)
+}
 
+// followArrival polls the transfer of a candidate, whose last known progress is flight. It returns true when the
+// site has the candidate, and false if the transfer fails, stalls, or is no longer worth the wait.
+func (a *attempt) followArrival(ctx context.Context, c candidate, flight transfer.Progress) (isAvailable bool) {
 	lastProgress := time.Now()
-	for time.Since(lastProgress) < baseStall && wait.Sleep(ctx, basePollInterval) {
+	for time.Since(lastProgress) < baseStall {
+		if !wait.Sleep(ctx, basePollInterval) {
+			return false
+		}
 		// This wait does not use up the grace period, the time by which a delta may delay the layer, since the
 		// base has to cross the link in any case.
 		a.restartGrace(0 /* after */)
 
-		before := flight.Have
-		flight, arriving = a.flightOf(c.Digest)
-		arrived := !arriving || flight.Have == flight.Size
-		if arrived && a.hasBase(ctx, c) {
+		current, isRunning := a.flightOf(c.Digest)
+		if !isRunning {
+			return a.hasBase(ctx, c)
+		}
+		if isComplete := current.Have == current.Size; isComplete && a.hasBase(ctx, c) {
 			return true
 		}
-		if !arriving || !a.isWorthWaiting(c, flight) {
+		if !a.isWorthWaiting(c, current) {
 			return false
 		}
 
 		// A base that is itself being rebuilt from a delta receives no bytes for a while, but is not stalled.
-		if flight.Have > before || flight.Rate > 0 || a.attemptFor(c.Digest) != nil {
+		isReceiving := current.Have > flight.Have || current.Rate > 0
+		if isReceiving || a.attemptFor(c.Digest) != nil {
 			lastProgress = time.Now()
 		}
+		flight = current
 	}
 	return false
 }
@@ -95,7 +106,7 @@ func (a *attempt) isWorthWaiting(c candidate, flight transfer.Progress) bool {
 	ref := catalog.Ref{Repository: flight.Request.Repository, Tag: flight.Request.Tag}
 	priority, bytesLeft := a.Content.Refs.Priority(ref)
 
-	// The site may be fetching the candidate only for other sites.
+	// The site may be fetching the candidate only for other sites. No delivery here then has bytes left to fetch.
 	neededHere := bytesLeft > 0 || flight.Have == flight.Size
 	if !neededHere || flight.Queued {
 		return false

@@ -3,6 +3,8 @@ package deltas
 import (
 	"slices"
 
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -33,7 +35,8 @@ func (s *Site) addCost(req transfer.Request, sent int64) {
 	hasSimilarSize := func(c layerCost) bool { return sizeRatio(c.size, req.Size) < similarSizeRatio }
 	others := slices.DeleteFunc(s.costs[req.Repository], hasSimilarSize)
 	others = others[:min(len(others), maxCosts-1)]
-	makeRoom(s.costs)[req.Repository] = append([]layerCost{{req.Size, sent}}, others...)
+	makeRoom(s.costs) // limits the number of repositories
+	s.costs[req.Repository] = append([]layerCost{{size: req.Size, sent: sent}}, others...)
 }
 
 // ImageSaving estimates how many of the missing bytes of an image will be saved by deltas. It is for an image
@@ -42,6 +45,7 @@ func (s *Site) ImageSaving(repo string, missing int64) (saving int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	// Fill the missing bytes with layers like the recent ones. Skip a layer that is much larger than what is left.
 	for _, c := range s.costs[repo] {
 		size := min(c.size, missing)
 		if sizeRatio(size, c.size) < similarSizeRatio {
@@ -53,34 +57,45 @@ func (s *Site) ImageSaving(repo string, missing int64) (saving int64) {
 }
 
 // Saving estimates how many of a blob's missing bytes will not have to cross the link, because of a delta. It
-// uses the current offer for the blob if there is one, and otherwise the last layer of a similar size in the
-// repository.
+// uses the source's current offer of a delta if there is one, and otherwise the last layer of a similar size in
+// the repository.
 func (s *Site) Saving(repo, digest string, size int64) (saving int64) {
 	s.mu.Lock()
+	var offer *transferv1.OfferDeltaResponse
 	a := s.attempts[digest]
-	costs := s.costs[repo]
-	if a != nil && a.offer != nil {
-		offer := a.offer
-		s.mu.Unlock()
-		missing, _ := a.Left()
-
-		deltaMissing := max(offer.GetSize()-s.spooledBytes(offer.GetDigest()), 0)
-		return max(missing-deltaMissing, 0)
+	if a != nil {
+		offer = a.offer
 	}
-
-	hasSimilarSize := func(c layerCost) bool { return sizeRatio(c.size, size) < similarSizeRatio }
-	if i := slices.IndexFunc(costs, hasSimilarSize); i >= 0 {
-		saving = costs[i].saving(size)
-	}
+	usualSaving := savingOfSimilarLayer(s.costs[repo], size)
 	s.mu.Unlock()
 
-	// No delta is expected for a blob that has begun to arrive whole, or that the registry already has in some
-	// repository.
-	if saving == 0 || s.spooledBytes(digest) > 0 {
+	if offer != nil {
+		layerMissing, _ := a.Left()
+		deltaMissing := max(offer.GetSize()-s.spooledBytes(offer.GetDigest()), 0)
+		return max(layerMissing-deltaMissing, 0)
+	}
+	if usualSaving == 0 || s.needsNoDelta(digest) {
 		return 0
 	}
-	if repos, _ := s.Content.Local.Store.BlobRepositories(digest); len(repos) > 0 {
-		return 0
+	return usualSaving
+}
+
+// savingOfSimilarLayer returns the bytes that a layer of the given size saves, going by the first of costs that
+// has a similar size. It returns 0 if there is none.
+func savingOfSimilarLayer(costs []layerCost, size int64) int64 {
+	for _, c := range costs {
+		if sizeRatio(c.size, size) < similarSizeRatio {
+			return c.saving(size)
+		}
 	}
-	return saving
+	return 0
+}
+
+// needsNoDelta reports whether a blob has begun to arrive whole, or the registry has it in some repository.
+func (s *Site) needsNoDelta(digest string) bool {
+	if s.spooledBytes(digest) > 0 {
+		return true
+	}
+	repos, _ := s.Content.Local.Store.BlobRepositories(digest)
+	return len(repos) > 0
 }

@@ -31,14 +31,10 @@ const (
 //
 // Here and below, req.Root is the digest of the image that contains the requested layer.
 func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found []layer) {
-	target := layerOf(req).Blob
-	images := s.imagesOf(req.Root)
-	at := slices.IndexFunc(images, func(m layerdelta.Image) bool { return slices.Contains(m.Layers, target) })
-	if at < 0 {
+	newImage, position, ok := s.imageWithLayer(req)
+	if !ok {
 		return nil
 	}
-	newImage := images[at]
-	position := slices.Index(newImage.Layers, target)
 
 	earlierDigests := s.catalogImages(req)
 	if earlierDigests == nil { // the registry may still have images from before the agent was installed
@@ -67,6 +63,18 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 
 	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(rank[a.Digest], rank[b.Digest]) })
 	return found[:min(len(found), maxEarlierLayers)]
+}
+
+// imageWithLayer returns the first platform's image under req.Root that contains the requested layer, and the
+// index of the layer in that image.
+func (s *Site) imageWithLayer(req transfer.Request) (_ layerdelta.Image, position int, ok bool) {
+	blob := layerOf(req).Blob
+	for _, image := range s.imagesOf(req.Root) {
+		if i := slices.Index(image.Layers, blob); i >= 0 {
+			return image, i, true
+		}
+	}
+	return layerdelta.Image{}, 0, false
 }
 
 // siblingLayers returns possible bases for the requested layer from sibling repositories, such as shop/api for
@@ -111,13 +119,15 @@ func lastChangedRef(snap *catalog.Snapshot, repo string) catalog.Ref {
 	var newestRef catalog.Ref
 	var newestRevision uint64
 	for ref, revision := range snap.Refs(repo) {
-		if revision > newestRevision && catalog.SignedDigest(ref.Tag) == "" {
+		if revision > newestRevision && !isSignatureTag(ref.Tag) {
 			newestRef = ref
 			newestRevision = revision
 		}
 	}
 	return newestRef
 }
+
+func isSignatureTag(tag string) bool { return catalog.SignedDigest(tag) != "" }
 
 // imagesOf returns the images of all platforms under a manifest or index. It leaves out those whose manifests
 // are not in the store.
@@ -138,22 +148,19 @@ func (s *Site) catalogImages(req transfer.Request) (imageDigests []string) {
 	ownRecord, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 	records := append([]*catalogv1.Record{ownRecord}, recentRecords(snap, req.Repository)...)
 
-	for _, rec := range records {
-		isOwnTag := rec == ownRecord
+	for i, rec := range records {
+		// The own tag is the likeliest to have a good base, so its history and imported images count, too.
+		isOwnTag := i == 0
 		digests := s.imagesOfRecord(rec)
 		if isOwnTag {
 			digests = append(digests, rec.GetHistory()...)
 		}
 
 		for _, digest := range digests {
-			isPresent := s.hasManifestOrHold(req.Repository, digest)
 			if digest == req.Root || slices.Contains(imageDigests, digest) {
 				continue
 			}
-
-			if !isPresent && isOwnTag {
-				isPresent = s.isImported(req.Repository, digest)
-			}
+			isPresent := s.hasManifestOrHold(req.Repository, digest) || (isOwnTag && s.isImported(req.Repository, digest))
 			if !isPresent {
 				continue
 			}
@@ -212,7 +219,7 @@ func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Re
 		recent = recent[:min(len(recent), maxRecords)]
 	}
 	for ref, revision := range snap.Refs(repo) {
-		if catalog.SignedDigest(ref.Tag) != "" {
+		if isSignatureTag(ref.Tag) {
 			continue
 		}
 		recent = append(recent, entry{ref, revision})
@@ -247,7 +254,7 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (imageD
 		return nil
 	}
 
-	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || catalog.SignedDigest(tag) != "" })
+	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || isSignatureTag(tag) })
 	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
 	tags = append([]string{req.Tag}, tags[:min(len(tags), maxEarlierImages)]...)
 

@@ -47,8 +47,10 @@ type job struct {
 
 // queueFor returns the queue of the job's lane. The caller must hold l.mu.
 func (l *lanes) queueFor(j *job) *[]*job {
-	lane := min(j.cost/longJob, 1) // 0 for a short job, and 1 for a long one
-	return &l.queues[lane]
+	if j.cost < longJob {
+		return &l.queues[0]
+	}
+	return &l.queues[1]
 }
 
 // positionOf returns the index of a job in a queue. For a job that is not in the queue, it returns the index
@@ -69,11 +71,8 @@ func positionOf(queue []*job, j *job) int {
 // while the job waits.
 func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	j.ready = make(chan struct{})
-	l.updateQueue(j, func(queue []*job) []*job { return slices.Insert(queue, positionOf(queue, j), j) })
-	defer l.updateQueue(j, func(queue []*job) []*job {
-		l.measure(j, err)
-		return slices.DeleteFunc(queue, func(other *job) bool { return other == j })
-	})
+	l.enqueue(j)
+	defer func() { l.dequeue(j, err) }()
 
 	select {
 	case <-j.ready:
@@ -89,28 +88,43 @@ func (l *lanes) measure(j *job, err error) {
 		return
 	}
 
-	// A failed job has not done all its work, so it can only show that the machine is slower than assumed.
 	measured := time.Since(j.began).Seconds() / cmp.Or(j.actualCost, j.cost).Seconds()
 	current := l.currentSlowness()
-	if err == nil || measured > current {
-		measured = min(max(measured, minSlowness), maxSlownessJump*current)
-
-		// Average the old and the new value, so that one job has only a limited effect.
-		l.slowness = (current + measured) / 2
+	if err != nil && measured <= current {
+		return // a failed job has not done all its work, so it can't show that the machine is faster than assumed
 	}
+
+	// Limit the new value, and average it with the old one, so that one job has only a limited effect.
+	measured = min(max(measured, minSlowness), maxSlownessJump*current)
+	l.slowness = (current + measured) / 2
 }
 
-// updateQueue replaces the queue of the job's lane by the result of edit, which it calls with l.mu held. It
-// then starts the first job of that queue, unless that is already running.
-func (l *lanes) updateQueue(j *job, edit func([]*job) []*job) {
+// enqueue adds a job to its lane, and starts it if the lane is free.
+func (l *lanes) enqueue(j *job) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	queue := l.queueFor(j)
-	*queue = edit(*queue)
-	if len(*queue) > 0 && (*queue)[0].began.IsZero() {
-		(*queue)[0].began = time.Now()
-		close((*queue)[0].ready)
+	*queue = slices.Insert(*queue, positionOf(*queue, j), j)
+	startFirst(*queue)
+}
+
+// dequeue removes a job that has ended with the error err, and starts the next job of its lane.
+func (l *lanes) dequeue(j *job, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.measure(j, err)
+	queue := l.queueFor(j)
+	*queue = slices.DeleteFunc(*queue, func(other *job) bool { return other == j })
+	startFirst(*queue)
+}
+
+// startFirst starts the first job of a queue, unless it is already running. The caller must hold lanes.mu.
+func startFirst(queue []*job) {
+	if len(queue) > 0 && queue[0].began.IsZero() {
+		queue[0].began = time.Now()
+		close(queue[0].ready)
 	}
 }
 

@@ -64,26 +64,9 @@ func (s *Site) offerOwn(
 	// The receiver waits longer for a delta that several groups will use.
 	_, shared := s.commonLibraries(key.repository, base.Repository)
 
-	// Wait for the estimate, or for the delta itself if the caller asks for it to be made.
 	work := entry.build
-	awaited := work.estimated
-	timeout := estimateTimeout
-	if req.GetMake() {
-		awaited = work.ended
-		timeout = longPoll
-		select {
-		case work.makeRequested <- req.GetPriority():
-		default: // an earlier request is still in the channel, and one is enough
-		}
-	}
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-	select {
-	case <-awaited:
-	case <-work.ended:
-	case <-timer.C:
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+	if err := work.await(ctx, req); err != nil {
+		return nil, err
 	}
 
 	s.mu.Lock()
@@ -112,6 +95,32 @@ func (s *Site) offerOwn(
 	}, nil
 }
 
+// await waits for the estimate. If req asks for the delta to be made, it passes that on, and waits for the delta
+// instead. Both waits have a time limit, after which await returns nil. It returns an error only if ctx ends.
+func (b *build) await(ctx context.Context, req *transferv1.OfferDeltaRequest) error {
+	awaited := b.estimated
+	timeout := estimateTimeout
+	if req.GetMake() {
+		awaited = b.ended
+		timeout = longPoll
+		select {
+		case b.makeRequested <- req.GetPriority():
+		default: // an earlier request is still in the channel, and one is enough
+		}
+	}
+
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	select {
+	case <-awaited:
+	case <-b.ended:
+	case <-timer.C:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	return nil
+}
+
 // startBuild returns the entry of s.offers for a delta, and starts a build for it. It starts none if a build
 // is running, has left its result in the spool, or has failed recently.
 func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
@@ -119,14 +128,12 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 	defer s.mu.Unlock()
 
 	if entry := s.offers[key]; entry != nil && entry.build != nil {
-		b := entry.build
-		if b.endedAt.IsZero() {
-			b.idleTimer.Reset(idleTimeout)
+		if isRunning := entry.build.endedAt.IsZero(); isRunning {
+			entry.build.idleTimer.Reset(idleTimeout)
 			return entry
 		}
 		isInSpool := entry.answer != nil && s.inSpool(entry.answer.GetDigest())
-		hasFailedRecently := b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff
-		if isInSpool || hasFailedRecently {
+		if isInSpool || entry.build.hasFailedRecently() {
 			return entry
 		}
 	}
@@ -147,21 +154,7 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 			err = context.Cause(ctx)
 		}
 		cancel(nil)
-
-		// If the target was purged during the build, its delta must not stay in the spool.
-		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, pair.target.Root) {
-			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil /* cause */)
-			answer = nil
-			err = errUnwanted
-		}
-
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		b.idleTimer.Stop()
-		entry.answer = answer
-		b.err = err
-		b.endedAt = time.Now()
-		close(b.ended)
+		s.endBuild(entry, pair.target, answer, err)
 	}
 
 	// After Close, nothing may be added to s.wg. The work then ends at once, since its context is cancelled.
@@ -173,12 +166,35 @@ func (s *Site) startBuild(key offerKey, pair blobPair) *offerEntry {
 	return entry
 }
 
+// hasFailedRecently reports whether the build has failed within makeBackoff. A build that nobody wanted any more
+// has not failed. The caller must hold Site.mu.
+func (b *build) hasFailedRecently() bool {
+	return b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff
+}
+
+// endBuild stores the result of a build in its entry, and wakes the callers that wait for it.
+func (s *Site) endBuild(entry *offerEntry, target layer, answer *transferv1.OfferDeltaResponse, err error) {
+	// If the target was purged during the build, its delta must not stay in the spool.
+	if err == nil && s.Content.Desired.Catalog().Purged(target.Repository, target.Root) {
+		_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil /* cause */)
+		answer = nil
+		err = errUnwanted
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b := entry.build
+	b.idleTimer.Stop()
+	entry.answer = answer
+	b.err = err
+	b.endedAt = time.Now()
+	close(b.ended)
+}
+
 // runBuild takes the steps of a build, and returns the offer for the finished delta.
-func (s *Site) runBuild(
-	ctx context.Context, pair blobPair, b *build,
-) (answer *transferv1.OfferDeltaResponse, err error) {
+func (s *Site) runBuild(ctx context.Context, pair blobPair, b *build) (*transferv1.OfferDeltaResponse, error) {
 	var estimate layerdelta.Estimate
-	err = withSlot(ctx, s.estimateSlots, func() (err error) {
+	err := withSlot(ctx, s.estimateSlots, func() (err error) {
 		estimate, err = s.estimateDelta(ctx, pair)
 		return err
 	})
@@ -205,6 +221,13 @@ func (s *Site) runBuild(
 	b.job = j
 	s.mu.Unlock()
 
+	return s.makeInLane(ctx, pair, j, estimate)
+}
+
+// makeInLane waits for the turn of the job j, and makes the delta. It counts and logs the result.
+func (s *Site) makeInLane(
+	ctx context.Context, pair blobPair, j *job, estimate layerdelta.Estimate,
+) (answer *transferv1.OfferDeltaResponse, err error) {
 	err = s.lanes.run(ctx, j, func() (err error) {
 		answer, err = s.makeDelta(ctx, pair, j)
 		return err

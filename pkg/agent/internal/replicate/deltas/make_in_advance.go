@@ -84,21 +84,28 @@ func (s *Site) processPendingImages() {
 	defer s.mu.Unlock()
 
 	for len(s.pendingImages) > 0 {
-		req := s.pendingImages[0]
+		image := s.pendingImages[0]
 		s.mu.Unlock()
-
-		for _, image := range s.imagesOf(req.Root) {
-			for _, blob := range image.Layers {
-				req.Digest = blob.Digest
-				req.Size = blob.Size
-				if blob.Size >= layerdelta.MinLayerSize && s.ctx.Err() == nil && s.isNewLayer(req) {
-					s.makeInAdvance(s.ctx, req)
-				}
-			}
-		}
-
+		s.makeDeltasOfImage(image)
 		s.mu.Lock()
 		s.pendingImages = s.pendingImages[1:]
+	}
+}
+
+// makeDeltasOfImage makes the deltas for the new layers of all platforms of an image. image.Root is its digest.
+func (s *Site) makeDeltasOfImage(image transfer.Request) {
+	for _, platform := range s.imagesOf(image.Root) {
+		for _, blob := range platform.Layers {
+			if s.ctx.Err() != nil {
+				return
+			}
+			req := image
+			req.Digest = blob.Digest
+			req.Size = blob.Size
+			if blob.Size >= layerdelta.MinLayerSize && s.isNewLayer(req) {
+				s.makeInAdvance(s.ctx, req)
+			}
+		}
 	}
 }
 
@@ -122,26 +129,34 @@ func (s *Site) makeInAdvance(ctx context.Context, req transfer.Request) {
 	// Put the layer's sketch into the cache. The search needs it to compare the candidates.
 	s.localSketch(ctx, layerOf(req))
 
-	for _, c := range s.candidates(ctx, ctx, req) {
+	// No receiver waits yet, so making the sketches of the candidates needs no time limit of its own.
+	sketchCtx := ctx
+	for _, c := range s.candidates(ctx, sketchCtx, req) {
 		libraries, isShared := s.commonLibraries(req.Repository, c.Repository)
-		if !isShared || !c.isSimilar() || s.usableBaseSize(ctx, c.layer) != c.Size {
+		if !isShared || !c.isSimilar() {
 			continue
 		}
-
-		offerReq := &transferv1.OfferDeltaRequest{
-			Purpose:  req.Purpose(),
-			Delta:    deltaOf(c.layer, req, libraries).Message(),
-			Make:     true,
-			Priority: transferv1.Priority_PRIORITY_PUSH,
+		if hasBase := s.usableBaseSize(ctx, c.layer) == c.Size; hasBase {
+			s.makeAndWait(ctx, req, c.layer, libraries)
+			return
 		}
+	}
+}
 
-		// This site sends the request to itself. offerOwn returns only an estimate if the delta takes long, so
-		// ask again.
-		for {
-			offer, err := s.offerOwn(ctx, c.layer, offerReq)
-			if err != nil || isMade(offer) {
-				return
-			}
+// makeAndWait asks this site itself to make the delta from a base to the requested layer, as a group would. It
+// returns when the delta is made or has failed.
+func (s *Site) makeAndWait(ctx context.Context, req transfer.Request, base layer, libraries uint64) {
+	offerReq := &transferv1.OfferDeltaRequest{
+		Purpose:  req.Purpose(),
+		Delta:    deltaOf(base, req, libraries).Message(),
+		Make:     true,
+		Priority: transferv1.Priority_PRIORITY_PUSH,
+	}
+	// offerOwn returns only an estimate if the delta takes long, so ask again.
+	for {
+		offer, err := s.offerOwn(ctx, base, offerReq)
+		if err != nil || isMade(offer) {
+			return
 		}
 	}
 }

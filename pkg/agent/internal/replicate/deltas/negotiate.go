@@ -28,18 +28,17 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 		return err
 	}
 
-	// After the deadline, the whole layer is downloaded while the source still works on the delta. If decide
-	// returns tryBoth, the deadline stays zero, so that download starts at once.
-	var deadline time.Time
-	f := a.facts()
-	if decide(f) == takeDelta {
+	// After the deadline, the whole layer is downloaded while the source still works on the delta. Unless the
+	// delta is clearly the better choice, that download starts at once.
+	deadline := atOnce
+	if f := a.facts(); decide(f) == takeDelta {
 		deadline = time.Now().Add(seconds(a.offer.GetWaitSeconds()) + f.slack())
 		a.earlyBase = a.unpackEarly(ctx, a.base.layer)
 	}
 
 	// Ask the source to make the delta. It answers when the delta is made, or after some seconds with a new
 	// estimate.
-	for a.offer != nil && !isMade(a.offer) && decide(a.facts()) != takeLayer {
+	for a.hasPromisingEstimate() {
 		offer, err := a.requestOffer(ctx, a.base, true /* shouldMake */, deadline)
 		a.accept(a.base, offer)
 		if err != nil {
@@ -47,6 +46,17 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) error {
 		}
 	}
 	return nil
+}
+
+// atOnce is the deadline of a request beside which the download of the whole layer starts without any delay.
+var atOnce = time.Time{}
+
+// hasPromisingEstimate reports whether the current offer is still an estimate, and its delta is worth making.
+func (a *attempt) hasPromisingEstimate() bool {
+	if a.offer == nil || isMade(a.offer) {
+		return false
+	}
+	return decide(a.facts()) != takeLayer
 }
 
 // compareEstimates asks the source for an estimate for one base after another, and accepts the best offer. It
@@ -155,29 +165,36 @@ func (a *attempt) askWithRetry(ctx context.Context, deadline time.Time, ask func
 	askOnce := func() error {
 		return a.raceWithDownload(ctx, deadline, func(ctx context.Context) { askErr = ask(ctx) })
 	}
-	if err := askOnce(); err != nil || !errors.Is(askErr, transfer.ErrUnavailable) {
+	if err := askOnce(); err != nil {
 		return err
 	}
+	if !errors.Is(askErr, transfer.ErrUnavailable) {
+		return nil
+	}
 
-	// The source, or a site above it, is unavailable. That is no reason to fetch the whole layer. Request the
-	// first bytes of the layer as a test. If they do not arrive either, fail now, so that a later attempt can
-	// still use a delta.
+	// The source, or a site above it, is unavailable. That is no reason to fetch the whole layer. If not even a
+	// download works, fail now, so that a later attempt can still use a delta.
+	if err := a.testDownload(ctx); err != nil {
+		return err
+	}
+	return askOnce()
+}
+
+// testDownload downloads the layer only until its first new bytes have arrived.
+func (a *attempt) testDownload(ctx context.Context) error {
 	missingBefore, _ := a.Left()
 	hasBegun := func() bool {
 		left, _ := a.Left()
 		return left < missingBefore
 	}
-	if err := a.Download(ctx, hasBegun); err != nil {
-		return err
-	}
-	return askOnce()
+	return a.Download(ctx, hasBegun)
 }
 
 // raceWithDownload calls ask, which sends a request to the source. If the answer is overdue (see
 // waitUntilOverdue), it also starts to download the whole layer, so that a slow source cannot delay the image.
 // Whichever finishes first cancels the other.
 //
-// With a zero deadline the download starts at once, and with "delta: always" it never does.
+// With the deadline atOnce the download starts at once, and with "delta: always" it never does.
 func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask func(context.Context)) (err error) {
 	askCtx, stop := context.WithCancel(ctx)
 	answered := make(chan struct{})
@@ -196,21 +213,24 @@ func (a *attempt) raceWithDownload(ctx context.Context, deadline time.Time, ask 
 	return cmp.Or(context.Cause(ctx), err)
 }
 
-// waitUntilOverdue waits until the deadline has passed and the layer's grace period is over. A zero deadline is
-// overdue at once. isOverdue is false if ctx ends first. With "delta: always", nothing is ever overdue, so the
-// function returns false without waiting.
+// waitUntilOverdue waits until the deadline has passed and the layer's grace period is over. The deadline atOnce
+// ignores the grace period. isOverdue is false if ctx ends first.
 func (a *attempt) waitUntilOverdue(ctx context.Context, deadline time.Time) (isOverdue bool) {
 	if a.alwaysPrefersDelta() {
-		return false
+		return false // time does not matter, so nothing is ever overdue
 	}
-	if deadline.IsZero() {
+	if deadline.Equal(atOnce) {
 		return ctx.Err() == nil
 	}
 
-	waiting := wait.Sleep(ctx, max(time.Until(deadline), 0))
-	// Poll, because the grace period ends early if the layer becomes urgent.
-	for waiting && a.facts().graceLeft() > 0 {
-		waiting = wait.Sleep(ctx, minSlack)
+	if !wait.Sleep(ctx, max(time.Until(deadline), 0)) {
+		return false
 	}
-	return waiting
+	// Poll, because the grace period ends early if the layer becomes urgent.
+	for a.facts().graceLeft() > 0 {
+		if !wait.Sleep(ctx, minSlack) {
+			return false
+		}
+	}
+	return true
 }

@@ -114,17 +114,9 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	}
 	s.recordGroupLibraries(req)
 
-	// Repeat an earlier answer in two cases:
-	//
-	//   - The delta is in the spool.
-	//   - The delta is too large to be worth fetching, so it never gets into the spool. The sites that wait for
-	//     its layer ask again and again, and their requests must not cross the link above.
 	key := keyOf(req.GetPurpose(), req.GetDelta())
-	if answer := s.cachedAnswer(key); answer != nil {
-		isTooLarge := float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(key.TargetSize)
-		if s.inSpool(answer.GetDigest()) || isTooLarge {
-			return answer, nil
-		}
+	if answer := s.cachedAnswer(key); answer != nil && s.mayRepeat(answer, key.TargetSize) {
+		return answer, nil
 	}
 
 	base.Size = s.usableBaseSize(ctx, base)
@@ -138,14 +130,25 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 		}
 	}
 
-	// Remember a finished delta, so that Confirm can check the requests that fetch it through this site.
 	answer, err := s.forward(ctx, req)
-	if answer.GetDigest() != "" {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		makeRoom(s.offers)[key] = &offerEntry{answer: answer}
+	if err != nil {
+		return nil, err
 	}
-	return answer, err
+	// Remember a finished delta, so that Confirm can check the requests that fetch it through this site.
+	if isMade(answer) {
+		s.cacheAnswer(key, answer)
+	}
+	return answer, nil
+}
+
+// mayRepeat reports whether an earlier answer about a finished delta can be given again without any further work.
+func (s *Site) mayRepeat(answer *transferv1.OfferDeltaResponse, targetSize int64) bool {
+	if s.inSpool(answer.GetDigest()) {
+		return true
+	}
+	// A delta that is too large to be worth fetching never gets into the spool. The sites that wait for its layer
+	// ask again and again, and their requests must not cross the link above.
+	return float64(answer.GetSize()) >= layerdelta.MaxDeltaShare*float64(targetSize)
 }
 
 // hasTarget reports whether this site's registry has the target of a delta. At headquarters, where there is no
@@ -201,16 +204,16 @@ func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err e
 	}
 
 	answer := s.cachedAnswer(keyOf(req.GetPurpose(), req.GetDelta()))
-	// The offer may have come from another member, or from this site before a restart.
+	// The offer may have come from another member, or from this site before a restart. Then ask for it again.
 	if answer.GetDigest() != req.GetDigest() {
 		answer, err = s.Offer(ctx, &transferv1.OfferDeltaRequest{
 			Caller:  req.GetCaller(),
 			Purpose: req.GetPurpose(),
 			Delta:   req.GetDelta(),
 		})
-	}
-	if err != nil {
-		return err
+		if err != nil {
+			return err
+		}
 	}
 
 	if answer.GetDigest() != req.GetDigest() || answer.GetSize() != req.GetSize() {
@@ -227,6 +230,13 @@ func (s *Site) cachedAnswer(key offerKey) *transferv1.OfferDeltaResponse {
 		return o.answer
 	}
 	return nil
+}
+
+// cacheAnswer remembers the offer for a finished delta that a site further up has made.
+func (s *Site) cacheAnswer(key offerKey, answer *transferv1.OfferDeltaResponse) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	makeRoom(s.offers)[key] = &offerEntry{answer: answer}
 }
 
 // inSpool reports whether the spool has the complete blob.
@@ -267,12 +277,10 @@ func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (
 
 	failures := &transfer.SourcesError{Digest: req.GetDelta().GetTarget()}
 	for _, src := range sources {
-		// Only a source that fetches what it lacks (ReadThrough) is asked. Upstream means that it is outside
-		// this group.
 		if !src.ReadThrough {
-			continue
+			continue // this source does not fetch what it lacks
 		}
-		if fromMember && !src.Upstream {
+		if isInThisGroup := !src.Upstream; isInThisGroup && fromMember {
 			continue
 		}
 

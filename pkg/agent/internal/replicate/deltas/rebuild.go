@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -61,9 +60,10 @@ func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
 	}
 	result, err := a.run(ctx)
 
-	// Clear the result of a cancelled attempt. The results "rebuilt" and "failed" stay, because the rebuild
-	// itself can end ctx: the registry then has the layer, or has refused its content.
-	if result != resultRebuilt && result != resultFailed && ctx.Err() != nil {
+	// A cancelled attempt has no result. But a rebuild that has run can end ctx itself: the registry then has the
+	// layer, or has refused its content.
+	hasRebuildRun := result == resultRebuilt || result == resultFailed
+	if ctx.Err() != nil && !hasRebuildRun {
 		result = ""
 	}
 	s.unregister(a, result)
@@ -171,7 +171,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	switch {
 	case err != nil:
 		return "", err
-	case searched && len(candidates) == 0:
+	case searched && len(candidates) == 0: // without a search, the result is resultNoGain below
 		return resultNoBase, nil
 	}
 
@@ -223,59 +223,75 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	// Report no special step while the delta is transferred like any other blob.
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
 
-	// Fetch calls unpackBase when the delta has begun to arrive.
-	var tar layerdelta.File
-	var baseErr error
-	unpackBase := func() error {
-		planned := timeFor(a.offer.GetSize(), a.rate()) + a.newRebuildJob().cost/2
-		baseErr = a.runUnlessBehind(ctx, planned, func(ctx context.Context) (err error) {
-			tar, err = a.takeBase(ctx)
-			return err
-		})
-		return baseErr
-	}
-	delta, err := a.Fetch(ctx, a.deltaFrom(a.base), a.offer.GetDigest(), a.offer.GetSize(), unpackBase)
-	closeBase := sync.OnceFunc(func() {
-		if tar != nil {
-			_ = tar.Close()
+	// Fetch calls unpack when the delta has begun to arrive.
+	base := &unpackedBase{}
+	unpack := func() error { return a.unpackInto(ctx, base) }
+	delta, err := a.Fetch(ctx, a.deltaFrom(a.base), a.offer.GetDigest(), a.offer.GetSize(), unpack)
+	defer base.close()
+	if err != nil {
+		if onlyTransferFailed := base.err == nil && !transfer.SpoolTooSmall(err); onlyTransferFailed {
+			return "", err // a later attempt can continue the transfer
 		}
+		return a.handleFailedRebuild(ctx, base, err)
+	}
+
+	saved, err := a.writeLayer(ctx, base.tar, io.NewSectionReader(delta, 0, delta.Size()))
+	_ = delta.Close()
+	if err != nil {
+		return a.handleFailedRebuild(ctx, base, err)
+	}
+
+	a.Saved(saved)
+	// A leaf is a site from which no other site fetches, so the delta need not stay in its spool.
+	if a.Content.IsLeaf() {
+		a.Content.Local.Store.Spool().Evict(a.offer.GetDigest())
+	}
+	return resultRebuilt, nil
+}
+
+// unpackedBase is the result of unpacking the base of a delta. Both fields are nil until that has been tried.
+type unpackedBase struct {
+	tar layerdelta.File
+	err error
+}
+
+// close removes the temporary file. It may be called more than once.
+func (b *unpackedBase) close() {
+	if b.tar != nil {
+		_ = b.tar.Close()
+		b.tar = nil
+	}
+}
+
+// unpackInto unpacks the attempt's base, and stores the result in base. It returns base.err.
+func (a *attempt) unpackInto(ctx context.Context, base *unpackedBase) error {
+	// Unpacking may take as long as the transfer of the delta, plus half of the rebuild.
+	planned := timeFor(a.offer.GetSize(), a.rate()) + a.newRebuildJob().cost/2
+	base.err = a.runUnlessBehind(ctx, planned, func(ctx context.Context) (err error) {
+		base.tar, err = a.takeBase(ctx)
+		return err
 	})
-	defer closeBase()
+	return base.err
+}
 
-	// If only the transfer of the delta has failed, return its error, so that a later attempt can continue the
-	// transfer.
-	if err != nil && baseErr == nil && !transfer.SpoolTooSmall(err) {
-		return "", err
-	}
-
-	var saved int64
-	if err == nil {
-		saved, err = a.writeLayer(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()))
-		_ = delta.Close()
-	}
-
+// handleFailedRebuild decides how to continue after apply has failed with err. Its results are those of run.
+func (a *attempt) handleFailedRebuild(ctx context.Context, base *unpackedBase, err error) (result string, _ error) {
 	usesVersion2 := a.libraries&layerdelta.Version2 != 0
+	hasRoomOnlyForBase := errors.Is(err, layerdelta.ErrNoScratch) && base.err == nil
 	switch {
-	case err == nil:
-		a.Saved(saved)
-		// A leaf is a site from which no other site fetches, so the delta need not stay in its spool.
-		if a.Content.IsLeaf() {
-			a.Content.Local.Store.Spool().Evict(a.offer.GetDigest())
-		}
-		return resultRebuilt, nil
 	case ctx.Err() != nil && !errors.Is(err, transfer.ErrCorrupt):
 		// The attempt was cancelled.
 		return "", context.Cause(ctx)
 	case errors.Is(err, errBehind):
 		// The rebuild was slower than a download, so the rest of the layer is downloaded.
 		return resultNoGain, nil
-	case errors.Is(err, layerdelta.ErrNoScratch) && baseErr == nil && usesVersion2:
+	case hasRoomOnlyForBase && usesVersion2:
 		// Start again with version 1 of the format, which needs disk space only for the base.
 		a.libraries &^= layerdelta.Version2
-		base := a.base
+		chosen := a.base
 		a.accept(candidate{}, nil /* offer */) // forget the offer, which is for version 2
-		closeBase()
-		return a.rebuildFrom(ctx, []candidate{base})
+		base.close()
+		return a.rebuildFrom(ctx, []candidate{chosen})
 	}
 
 	a.Logger.Warn("a layer could not be rebuilt from a delta, and is fetched whole", "repository", a.Request.Repository,
@@ -335,6 +351,7 @@ func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, st
 	}()
 
 	err := step(ctx)
+	// Corrupt content must be reported as such, even if ctx has ended meanwhile.
 	if err == nil || errors.Is(err, transfer.ErrCorrupt) {
 		return err
 	}
