@@ -106,9 +106,6 @@ func (d *decider) isDoubtfulPush() bool {
 	if !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
 		return false // the record never had this image, so it is a new push
 	}
-	if d.Deletion.GetRestore() {
-		return true // an operator wants the tag back
-	}
 	if !d.Own {
 		return true // the record comes from another registry, so this registry may just be behind
 	}
