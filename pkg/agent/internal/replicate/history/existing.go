@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -62,7 +64,7 @@ func (h *History) CountExisting(ctx context.Context) {
 		}
 		nextCountAt := time.Now().Add(max(minCountInterval, countIntervalFactor*time.Since(began)))
 
-		if !h.waitUntilCountOutdated(ctx, changed, snap) {
+		if !h.waitUntilCountOutdated(ctx, changed, snap.Settings().GetPublish()) {
 			return
 		}
 		if result.isStored() {
@@ -85,9 +87,11 @@ func (h *History) setExisting(count existingCount) {
 	}
 }
 
-// waitUntilCountOutdated waits until the old tags change, or until the settings for publishing differ from those
-// in counted. It returns false if ctx ends first.
-func (h *History) waitUntilCountOutdated(ctx context.Context, catalogChanged <-chan struct{}, counted *catalog.Snapshot) bool {
+// waitUntilCountOutdated waits until the old tags change, or until the settings for publishing differ from
+// countedWith. It returns false if ctx ends first.
+func (h *History) waitUntilCountOutdated(
+	ctx context.Context, catalogChanged <-chan struct{}, countedWith *catalogv1.PublishSettings,
+) bool {
 	for {
 		select {
 		case <-ctx.Done():
@@ -95,7 +99,7 @@ func (h *History) waitUntilCountOutdated(ctx context.Context, catalogChanged <-c
 		case <-h.Refs.OldChanged:
 			return true
 		case <-catalogChanged:
-			if !proto.Equal(counted.Settings().GetPublish(), h.Desired.Catalog().Settings().GetPublish()) {
+			if !proto.Equal(countedWith, h.Desired.Catalog().Settings().GetPublish()) {
 				return true
 			}
 		}
