@@ -51,7 +51,8 @@ resume the rollout.`,
 		short:     "Resume a paused rollout",
 		appliesTo: activeInPhase(catalog.RolloutPaused),
 		long: `Resume the rollout where it was paused. Failures that caused the pause are accepted; a failed gate
-is tried again.`,
+is tried again. A group that has failed during the pause counts only if it has not recovered. If that
+makes the rollout roll back, end or pause again, the command says so, and asks first on a terminal.`,
 	},
 	{
 		verb:      catalog.SteerApprove,
@@ -195,7 +196,7 @@ func (a *app) steerCommand(action steerAction) *cobra.Command {
 	}
 
 	yesHelp := "accepted for scripts; this command asks for no confirmation"
-	if action.confirmation != "" {
+	if action.confirmation != "" || action.verb == catalog.SteerResume {
 		yesHelp = "do not ask for confirmation"
 	}
 	cmd.Flags().BoolVar(&flags.yes, "yes", false, yesHelp)
@@ -240,6 +241,11 @@ func (a *app) runSteer(
 
 		if mustConfirm {
 			if err := a.confirmSteer(ctx, c, action, id); err != nil {
+				return err
+			}
+		}
+		if action.verb == catalog.SteerResume {
+			if err := a.confirmResume(ctx, c, id, flags.yes); err != nil {
 				return err
 			}
 		}

@@ -85,5 +85,10 @@
 //   - A group stores its workloads, and has its own soak: see rollout_soak.go.
 //   - A group that had no images to receive does not count as a canary: see servesRelease.
 //
-// Level 12 adds the cause of the failure to the reason of a failed wave: see advancer.tooManyFailures.
+// Level 12:
+//   - The reason of a failed wave has the cause of the failure: see advancer.tooManyFailures.
+//   - An absent group gets the release only when it is back, and no group starts while an earlier wave is in doubt:
+//     see rollout_permit.go.
+//   - A pause stops deadlines, and a failure during a pause ends if the group recovers: see advancer.staysFailed.
+//   - If an earlier wave stops a rollout, that wave is the one that has failed: see edit.closeWaves.
 package feature

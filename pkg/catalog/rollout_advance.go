@@ -112,6 +112,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 		e.afterEnd(rollout, covered)
 	case rollout.Phase != RolloutPaused && rollout.Phase != RolloutRollingBack:
 		rollout.Phase = a.phaseFromWave()
+		a.markDoubted()
 	}
 }
 
@@ -147,9 +148,7 @@ func (a *advancer) applyTransition() (anyChanged bool) {
 	case Ended(a.rollout):
 		return groupsChanged
 	case int(a.rollout.Wave) >= len(a.rollout.Waves):
-		a.endRollout(a.rollout, RolloutSucceeded, nil /* reason */)
-		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
-		return true
+		return a.finish() || groupsChanged
 	}
 
 	if a.failEarlierWave() {
@@ -171,8 +170,25 @@ func (a *advancer) applyTransition() (anyChanged bool) {
 	return changed || groupsChanged
 }
 
-// openWave opens a wave once the gates before it have passed and its window is open. The gates that measure
-// baselines, and the gates after those, are left to runWave.
+// finish ends a rollout whose waves have all closed, unless it must still wait for a deferred group.
+func (a *advancer) finish() (changed bool) {
+	if a.checksEachGroup() && a.failEarlierWave() {
+		return true
+	}
+	if !a.releaseToDeferred() {
+		return false
+	}
+
+	for _, g := range a.rollout.Groups {
+		g.Awaited = g.Awaited && !g.Doubted
+	}
+	a.endRollout(a.rollout, RolloutSucceeded, nil /* reason */)
+	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
+	return true
+}
+
+// openWave opens a wave once the gates before it have passed, its window is open, and no earlier wave is in doubt.
+// The gates that measure baselines, and the gates after those, are left to runWave.
 func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (changed bool) {
 	gates := plan.Before[:a.firstBaselineGate(plan)]
 	if passed, gatesChanged := a.passGates(wave, gates, beforeWave); !passed {
@@ -180,6 +196,9 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (
 	}
 	if plan.Window != nil && !a.isInWindow() {
 		return a.setWavePhase(wave, WaveAwaitingWindow)
+	}
+	if a.isInDoubt() {
+		return a.setWavePhase(wave, WavePending)
 	}
 
 	wave.Opened = a.now()
@@ -206,6 +225,8 @@ func (a *advancer) isInWindow() bool {
 type wavePass struct {
 	// mayRelease is true if the wave has no window, or if its window is open.
 	mayRelease bool
+	// isInDoubt is true if an earlier wave keeps the rollout from starting groups.
+	isInDoubt bool
 	// hasBaselines is true if the wave's baselines are measured, or if it needs none.
 	hasBaselines bool
 	// runningGroups is the number of groups that count against the plan's MaxConcurrent.
@@ -215,7 +236,7 @@ type wavePass struct {
 	mustWait bool
 	// mustMeasure is true if a group could get the release but for the baselines, or if they are being measured.
 	mustMeasure bool
-	// releasedAny is true if a group has got the release in this pass.
+	// releasedAny is true if a group has got the release, or was deferred, in this pass.
 	releasedAny bool
 }
 
@@ -235,6 +256,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (c
 	awaitsCanaries := a.awaitCanaries()
 	pass := &wavePass{
 		mayRelease:    plan.Window == nil || a.isInWindow(),
+		isInDoubt:     a.isInDoubt(),
 		hasBaselines:  a.hasMeasuredBaselines(wave, plan),
 		runningGroups: a.countRunning(),
 		mustWait:      awaitsCanaries,
@@ -276,8 +298,10 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (c
 func (a *advancer) releaseIfReady(group *catalogv1.RolloutGroup, plan *catalogv1.Wave, pass *wavePass) {
 	isAway := a.isAway(group)
 	hasContent := group.Phase == GroupStaged
+	canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
+	canBeDeferred := canBeSkipped && a.checksEachGroup() && a.isAbsent(group)
 
-	if otherID := a.waitsFor[group.Group]; otherID != "" {
+	if otherID := a.waitsFor[group.Group]; otherID != "" && !canBeDeferred {
 		// Another rollout must reach the group first, and only then does the group's deadline begin.
 		group.Waited = nil
 		// Name that rollout as the reason, unless the group is still fetching its content anyway.
@@ -293,20 +317,15 @@ func (a *advancer) releaseIfReady(group *catalogv1.RolloutGroup, plan *catalogv1
 		return
 	}
 
-	canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
 	isReady := hasContent || canBeSkipped
 	switch {
-	case !isReady, !pass.mayRelease:
+	case !isReady, !pass.mayRelease, pass.isInDoubt:
 		pass.mustWait = true
 	case !pass.hasBaselines:
 		pass.mustMeasure = true
 		pass.mustWait = true
 	case canBeSkipped:
-		// The release includes the group, so that it gets the images when it is back. But the rollout doesn't
-		// wait for that.
-		a.addToRelease(group)
-		a.setGroupPhase(group, GroupOffline)
-		a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", group.Group, storedtext.Of(group)))
+		a.passOver(group)
 		pass.releasedAny = true
 	case pass.runningGroups >= int(plan.MaxConcurrent):
 		pass.mustWait = true
@@ -504,6 +523,7 @@ func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text)
 	a.setGroupState(g, GroupFailed, reason)
 	// Counted is set only once this failure has paused the rollout: see failWave.
 	g.Counted = false
+	g.FailedInPause = a.checksEachGroup() && a.rollout.Phase == RolloutPaused
 	a.warn(a.rollout, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
 }
 
@@ -515,13 +535,7 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMan
 	}
 
 	plan := a.rollout.Plan.Waves[wave]
-	var failed []string
-	// A failure that is Counted has already paused the rollout, and resuming accepts it.
-	for g := range a.groupsOf(wave) {
-		if g.Phase == GroupFailed && !g.Counted {
-			failed = append(failed, g.Group)
-		}
-	}
+	failed := running.NewFailures(a.rollout, wave)
 	if len(failed) <= int(plan.MaxFailures) {
 		return nil, false
 	}
@@ -640,7 +654,10 @@ func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 		g.ReleasedRevision = a.machine.position.Revision + 1
 	}
 
-	g.Soaked = nil
+	// A deferred group keeps the soak with which it has followed its wave: see keepUpWhileAway.
+	if wasReleasedTo(g) || !a.checksEachGroup() {
+		g.Soaked = nil
+	}
 	g.SoakRestarts = 0
 	g.Attempts++
 	g.Released = a.now()

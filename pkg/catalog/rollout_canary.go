@@ -115,14 +115,17 @@ func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 		g.Awaited = true
 	}
 
-	first := awaited[0]
-	why := a.whyUntested(awaited)
 	wasWaiting := a.rollout.Reason != ""
+	a.explainWait(awaited[0], a.whyUntested(awaited), !wasWaiting)
+}
+
+// explainWait sets the reason of a rollout that waits for groups, of which first is one. If the wait is new, it
+// also adds a step to the rollout's history.
+func (a *advancer) explainWait(first *catalogv1.RolloutGroup, why *storedtext.Text, isNew bool) {
 	a.rollout.Reason, a.rollout.Why = a.textFields(storedtext.New("waits-for-canary",
 		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.rollout.Id, first.Group), maxText)
 
-	// Add a step to the rollout's history only when the wait begins.
-	if !wasWaiting {
+	if isNew {
 		a.addStep(a.rollout, &catalogv1.RolloutStep{
 			Actor:   fanoutActor,
 			Kind:    catalogv1.RolloutStep_KIND_WARNING,
@@ -225,7 +228,7 @@ func (a *advancer) hasCanaryReturned(g *catalogv1.RolloutGroup) bool {
 	if a.machine.level < feature.Canaries || !isBack {
 		return false
 	}
-	if g.Awaited {
+	if g.Awaited && !g.Doubted {
 		return true
 	}
 	if !a.isInOpenWave(g) {

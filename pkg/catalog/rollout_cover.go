@@ -9,6 +9,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
@@ -234,7 +235,7 @@ func Unreached(r *catalogv1.Rollout) map[string]bool {
 
 	for _, g := range r.GetGroups() {
 		failedBeforeRelease := g.Phase == GroupFailed && !wasReleasedTo(g)
-		if isRollingBack(r) || awaitsRelease(g) || failedBeforeRelease {
+		if isRollingBack(r) || awaitsRelease(g) || running.IsDeferred(g) || failedBeforeRelease {
 			out[g.Group] = true
 		}
 	}

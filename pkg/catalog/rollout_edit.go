@@ -12,6 +12,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
@@ -285,17 +286,26 @@ func (e *edit) endRollout(r *catalogv1.Rollout, phase string, reason *storedtext
 }
 
 // closeWaves ends the waves of a rollout that stops early. The current wave fails, and the waves that have not
-// begun are skipped.
+// begun are skipped. But if an earlier wave has stopped the rollout, that wave fails instead of the current one.
 func (e *edit) closeWaves(r *catalogv1.Rollout, reason *storedtext.Text) {
 	for _, g := range r.Groups {
 		g.Awaited = false
+		if running.IsDeferred(g) {
+			e.setGroupPhase(g, GroupPending) // The rollout has not reached the group, and now never will.
+		}
 	}
 
+	earlierWaveFailed := false
 	for _, w := range r.Waves {
-		switch w.Phase {
-		case WaveSucceeded, WaveFailed, WaveSkipped:
+		// Only failWave gives a reason to a wave that has succeeded.
+		failedLate := w.Phase == WaveSucceeded && w.Reason != "" && e.checksEachGroup()
+		switch {
+		case failedLate:
+			w.Phase = WaveFailed
+			earlierWaveFailed = true
+		case w.Phase == WaveSucceeded, w.Phase == WaveFailed, w.Phase == WaveSkipped:
 			// The wave has ended already.
-		case WavePending:
+		case w.Phase == WavePending, earlierWaveFailed && w.Reason == "":
 			w.Phase = WaveSkipped
 		default:
 			w.Phase = WaveFailed

@@ -59,11 +59,17 @@ func isSucceededOrOffline(g *catalogv1.RolloutGroup) bool {
 
 // staysFailed reports whether a group remains in the phase "failed" although it now serves the release. It does
 // if it is not known to answer, or if its wave awaits health.
+//
+// A failure during a pause has had no effect yet, and the person who resumes the rollout decides about the present.
+// So such a failure ends when the release is healthy again.
 func (a *advancer) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	if g.Phase != GroupFailed {
 		return false
 	}
-	return !isAnswering(o.Contact) || running.AwaitsHealth(a.rollout, g)
+	if !isAnswering(o.Contact) {
+		return true
+	}
+	return running.AwaitsHealth(a.rollout, g) && !g.FailedInPause
 }
 
 // isAnswering reports whether a group is known to answer. The leader leaves the contact unspecified for such a

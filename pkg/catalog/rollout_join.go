@@ -92,9 +92,13 @@ func canAddGroup(r *catalogv1.Rollout, j *catalogv1.JoinedGroup) bool {
 	return groupCount <= maxPlanGroups && pathBytes <= maxPlanPaths && digestsInBefore <= maxBefore
 }
 
-// releaseToLateGroups gives the release to the groups that joined after their wave had finished releasing.
+// releaseToLateGroups gives the release to the groups that have joined, or have come back, after their wave had
+// finished releasing.
 func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
+		return
+	}
+	if !Ended(a.rollout) && a.isInDoubt() {
 		return
 	}
 

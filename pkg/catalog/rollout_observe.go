@@ -71,12 +71,15 @@ func (e *edit) applyObservation(rollout *catalogv1.Rollout, report *catalogv1.Ob
 	rollout.Version++
 	rollout.Observed = rollout.Version
 
-	if !Ended(rollout) {
+	switch {
+	case Ended(rollout):
+	case rollout.Phase != RolloutPaused:
 		e.addGroupTime(rollout, elapsed)
-		if rollout.Phase != RolloutPaused {
-			e.addWaveTime(rollout, report.Check, elapsed)
-			addGroupSoaks(rollout, elapsed, observed.observedGroups)
-		}
+		e.addWaveTime(rollout, report.Check, elapsed)
+		addGroupSoaks(rollout, elapsed, observed.observedGroups)
+	case !e.checksEachGroup():
+		// At the older feature levels, a pause does not stop the deadlines of groups that have the release.
+		e.addGroupTime(rollout, elapsed)
 	}
 
 	// Do not advance a settled rollout: its refs may have changed since, so the observed groups reveal nothing
@@ -163,17 +166,18 @@ func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 
 // DeadlineCounts reports whether time counts against a group's deadline now. It counts:
 //
-//   - from the opening of the group's wave until its content has arrived, unless the rollout is paused;
+//   - from the opening of the group's wave until its content has arrived;
 //   - from its release until it has the images;
 //   - during a rollback, until it has its earlier images again.
 //
-// It does not count while a budget stops the group's content, or while the group is a canary that its wave awaits.
+// It does not count during a pause, while a budget stops the group's content, or while the group is a canary that
+// its wave awaits.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	return deadlineCounts(r, g, ObstacleOf(g))
+	return r.GetPhase() != RolloutPaused && deadlineCounts(r, g, ObstacleOf(g))
 }
 
-// deadlineCounts is like DeadlineCounts, but takes the group's blocker as a parameter, since its source
-// depends on the feature level.
+// deadlineCounts is like DeadlineCounts, but leaves to its caller what depends on the feature level: the source of
+// the group's blocker, and the effect of a pause on a group that has the release.
 func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker catalogv1.Obstacle) bool {
 	if blocker == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false
@@ -411,13 +415,18 @@ func (a *advancer) observeGroup(group *catalogv1.RolloutGroup, observed *catalog
 	if wasReleasedTo(group) {
 		a.noteReceipts(group, observed)
 		noteContact(group, observed.Contact)
+		a.noteDoubt(group, observed.Running)
 		group.Running = proto.CloneOf(observed.Running)
 	}
 
-	// These three rules apply across phases, and so come first: a group fails if it loses too many pods during its
-	// soak, or becomes unhealthy after its success. A canary that was offline runs again when it is back.
+	// These rules apply across phases, and so come first: a group fails if it loses too many pods during its
+	// soak, or becomes unhealthy after its success. A canary that was offline runs again when it is back. Only
+	// the soak concerns a deferred group, which has no release yet.
 	if hasFailed := a.observeSoak(group, observed); hasFailed {
 		return true
+	}
+	if running.IsDeferred(group) {
+		return a.observeDeferred(group, observed)
 	}
 	if a.failsLate(group, observed) {
 		a.failGroup(group, storedtext.Of(observed))
@@ -489,6 +498,11 @@ func (a *advancer) observeCatchUp(group *catalogv1.RolloutGroup, observed *catal
 		return false
 	}
 
+	if group.FailedInPause {
+		// The group has not been healthy all the time, so its soak begins again.
+		group.FailedInPause = false
+		group.Soaked = nil
+	}
 	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_BACK,
 		storedtext.New("back-with-release", "back: %s: shows the release", group.Group))
 	return a.setGroupState(group, GroupSucceeded, nil /* reason */)
@@ -524,6 +538,9 @@ func (a *advancer) observeUnreleased(group *catalogv1.RolloutGroup, observed *ca
 		if canFail && a.rollout.Plan.Waves[group.Wave].OnOffline == OnOfflineFail {
 			a.failGroup(group, observedReason(observed))
 			return true
+		}
+		if a.missesItsWave(group) {
+			return a.setObservedState(group, GroupOffline, observed)
 		}
 	}
 	return a.setObservedState(group, waitingPhase, observed)

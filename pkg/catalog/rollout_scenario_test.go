@@ -17,11 +17,12 @@ import (
 //
 //	NAME policy [NAME:DELIVERY:PATTERN[:MAX_FREEZE]]…
 //	NAME start ID REF=TARGET… WAVE(GROUP,…[;OPTION]…)… [all] [supersede] [others=WORD] [signed=WORD]
-//	     OPTION is max=N, fail=N, onfail=WORD, offline=WORD, soak=D, deadline=D, before=GATE,…, after=GATE,…, window or canary;
+//	     OPTION is max=N, fail=N, onfail=WORD, offline=WORD, soak=D, deadline=D, before=GATE,…, after=GATE,…, window,
+//	     canary or healthy;
 //	     GATE is approval, check, baseline or compare
 //	NAME steer ID VERB [GROUP] [past=WORD] [reason=WORD]
-//	NAME observe ID [GROUP=STATE[:REASON][@SITE+SITE]]… [elapsed=D] [check=passed|good|failed:DETAIL] [window] [seen=N]
-//	     [joined=GROUP/WAVE]…
+//	NAME observe ID [GROUP=STATE[:REASON][@SITE+SITE][~HEALTH]]… [elapsed=D] [check=passed|good|failed:DETAIL] [window] [seen=N]
+//	     [joined=GROUP/WAVE]…                                           the state "partly" is offline at some sites only
 //	NAME views REF GROUP…                                               what groups should have
 //	NAME wait D                                                         time passes
 //	NAME unseen                                  the running rollouts that the root has to look at
@@ -192,6 +193,8 @@ func parseWave(t testing.TB, name, rest string) *catalogv1.Wave {
 			w.OnFailure = v
 		case "offline":
 			w.OnOffline = v
+		case "healthy":
+			w.AwaitHealthy = true
 		case "canary":
 			w.NeedsCanary = true
 		case "soak":
@@ -239,9 +242,17 @@ func (s *stage) observe(t *testing.T, r *catalogv1.Rollout, words []string) *cat
 			}
 		default:
 			g := &catalogv1.ObservedGroup{Group: k}
+			v, health, hasHealth := strings.Cut(v, "~")
+			if hasHealth {
+				g.Running = &catalogv1.Running{State: health, Cluster: "till"}
+			}
 			v, sites, at := strings.Cut(v, "@")
 			if g.State, g.Reason, _ = strings.Cut(v, ":"); at {
 				g.Sites = strings.Split(sites, "+")
+			}
+			if g.State == "partly" {
+				g.State = catalog.ObservedOffline
+				g.PartlyOffline = true
 			}
 			o.Groups = append(o.Groups, g)
 		}

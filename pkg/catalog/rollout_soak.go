@@ -121,7 +121,10 @@ func (a *advancer) isInMidSoak(group *catalogv1.RolloutGroup) bool {
 // restartSoak restarts the soak of a group that has lost a pod. After too many restarts, it fails the group.
 func (a *advancer) restartSoak(group *catalogv1.RolloutGroup, reason string) (hasFailed bool) {
 	group.Soaked = nil
-	group.SoakRestarts++
+	// A pause can be of any length, so the losses in it do not count against the limit.
+	if !a.checksEachGroup() || a.rollout.Phase != RolloutPaused {
+		group.SoakRestarts++
+	}
 
 	why := storedtext.Quote(reason)
 	if group.SoakRestarts > maxSoakRestarts {

@@ -140,8 +140,19 @@ func (a *advancer) steerResume() *Refusal {
 	rollout.ResumePhase = ""
 	rollout.Reason = ""
 	rollout.Why = nil
+	for _, g := range rollout.Groups {
+		g.FailedInPause = false // A failure that has outlasted the pause counts like any other.
+	}
 	if wasRollingBack {
 		return nil
+	}
+
+	if a.checksEachGroup() {
+		// An earlier wave has a reason only if its late failures have paused the rollout, and these are accepted now.
+		for _, earlier := range rollout.Waves[:rollout.Wave] {
+			earlier.Reason = ""
+			earlier.Why = nil
+		}
 	}
 
 	// Regain the refs that a later rollout had taken over, if that rollout was rolled back or released nothing.
@@ -230,7 +241,7 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 
 // skipGroup lets the rollout continue without a group. reason is the operator's explanation.
 func (a *advancer) skipGroup(group *catalogv1.RolloutGroup, reason string) *Refusal {
-	// A group that has succeeded can be skipped only if it is Awaited: its wave waits for it to test the release.
+	// A group that has succeeded can be skipped only if it is Awaited: the rollout waits for it to test the release.
 	switch {
 	case group.Phase == GroupSkipped:
 		return refuse(ErrUnchanged, "%s is skipped", group.Group)

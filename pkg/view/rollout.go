@@ -45,6 +45,9 @@ type RolloutSummary struct {
 	Reason string `json:"reason"`
 	// ResumePhase is the phase to which a paused rollout returns.
 	ResumePhase string `json:"resumePhase,omitempty"`
+	// OnResume is set if resuming the rollout would at once fail a wave, because groups have failed during the
+	// pause. It is that wave's onFailure: pause, abort or rollback.
+	OnResume string `json:"onResume,omitempty"`
 	// SupersededBy is the ID of the rollout that replaced this one.
 	SupersededBy string `json:"supersededBy,omitempty"`
 	// Since is when Phase began. It is nil if that is not known.
@@ -56,7 +59,7 @@ type RolloutSummary struct {
 	Unchanged []RolloutRef `json:"unchanged,omitempty"`
 
 	// Awaited has the groups that can't get the release now. The wave still waits for these groups, because no
-	// group has tested the release yet.
+	// group has tested the release yet. It also has the groups of earlier waves that must become healthy again.
 	Awaited []string `json:"awaited,omitempty"`
 	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
 	LeftBehind []string `json:"leftBehind,omitempty"`
@@ -199,6 +202,9 @@ func summaryOf(rollout *catalogv1.Rollout) RolloutSummary {
 	facts := problem.RolloutOf(rollout)
 	summary.Since = facts.Since
 	summary.Awaited = facts.Awaited
+	if wave, _ := running.FailsOnResume(rollout); wave != nil {
+		summary.OnResume = wave.GetOnFailure()
+	}
 	summary.LeftBehind = facts.LeftBehind
 	summary.StillRunning = facts.StillRunning
 	summary.MayStillRun = facts.MayStillRun

@@ -207,6 +207,10 @@ func (r Rollout) hintText() string {
 	case catalog.RolloutAwaitingApproval:
 		return fmt.Sprintf("To continue, run: fanoutctl rollout approve %s (or reject)", id)
 	case catalog.RolloutPaused:
+		if r.OnResume != "" {
+			return fmt.Sprintf("Groups have failed during the pause, so resuming applies onFailure: %s.\n"+
+				"To continue, first run: fanoutctl rollout skip %s GROUP (or retry)", Clean(r.OnResume), id)
+		}
 		hasFailedCheck := func(w RolloutWave) bool { return slices.ContainsFunc(w.Gates, isFailedCheck) }
 		if slices.ContainsFunc(r.Waves, hasFailedCheck) {
 			return fmt.Sprintf("To repeat the check, run: fanoutctl rollout resume %s (or abort, rollback)\n"+

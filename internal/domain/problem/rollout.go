@@ -35,7 +35,8 @@ type Rollout struct {
 	Repositories []string
 
 	// Awaited lists the groups that the wave waits for although they can't get the release now. The wave can't
-	// skip them, because no group has tested the release yet. The list is empty while the rollout is paused.
+	// skip them, because no group has tested the release yet. It also lists the groups of earlier waves that must
+	// become healthy again. The list is empty while the rollout is paused.
 	Awaited []string
 	// Failed lists the failed groups while the rollout is paused.
 	Failed []string

@@ -37,9 +37,16 @@ export const sourceTag = (x) => (x?.source && tagOf(x.source) !== tagOf(x.ref) &
 const tagOf = (ref) => ref.slice(ref.lastIndexOf(":") + 1);
 const version = (x) => (x.source && x.source !== ":" && x.source !== x.ref ? ` (${x.source.replace(x.ref.replace(/[^:]*$/, ""), "")})` : "");
 
+// questionKey returns the key of the question that confirms a verb.
+function questionKey(verb, r) {
+  if (verb === "abort" && goesBack(r)) return "ask.abort.back";
+  if (verb === "resume" && r.onResume) return "ask.resume." + r.onResume;
+  return "ask." + verb;
+}
+
 // steer returns the button for a verb, or null if the rollout's state or the reader's roles do not allow it.
 export function steer(verb, r) {
-  const ask = verb === "abort" && goesBack(r) ? "ask.abort.back" : "ask." + verb;
+  const ask = questionKey(verb, r);
   const state = ["pause", "rollback", "abort"].includes(verb) ? ask : r.waveNumber + " " + r.since; // the next gate is another question
   const question = t(ask, r.id + " · " + rolloutName(r), r.wave) + (verb === "rollback" ? taken(r).join("") : "");
   return fits(verb, r) ? action(verb, { rollout: r.id, state }, question) : null;
@@ -52,7 +59,8 @@ export const retry = (r, number, g) => ((g.phase === "failed" || g.phase === "sk
 // skip returns the button that lets a rollout continue without a group of the wave with this number, or null.
 export function skip(r, number, g) {
   const finished = ["succeeded", "rolled-back", "skipped"].includes(g.phase) && !r.awaited?.includes(g.group);
-  const awaited = goesBack(r) ? g.phase !== "pending" : number >= r.waveNumber;
+  const holdsLaterWaves = r.awaited?.includes(g.group) || (r.onResume && g.phase === "failed");
+  const awaited = goesBack(r) ? g.phase !== "pending" : number >= r.waveNumber || holdsLaterWaves;
   if (over.has(r.phase) || finished || !awaited) return null;
   const ask = goesBack(r) ? "ask.skip.back" : "ask.skip";
   return action("skip", { rollout: r.id, group: g.group, state: ask }, t(ask, fullName(g.group), r.id));

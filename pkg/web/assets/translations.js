@@ -322,6 +322,7 @@ export const translations = {
   "no-fellow": ["{0} 的其他成员都无法连接", "no other member of %s can be reached"],
   "fix-no-fellow": ["启动 {0} 的其他 Agent，或排查网络连接", "start the other agents of %s, or fix the network to them"],
   "no-image": ["站点自行上报：它没有总部发布的镜像"],
+  "no-longer-healthy": ["该版本在已通过批次 {1} 的 {0} 不再健康"],
   "no-parent": ["无法连接上级分组中有镜像仓库的站点，本分组的成员也没有所需数据", "no site with a registry in the group above can be reached, and no member of this group has the content"],
   "fix-no-parent": ["启动 {0} 各镜像仓库旁的 Agent，或排查网络连接", "start the agents beside the registries of %s, or fix the network to them"],
   "no-platform": ["该镜像没有 {0} 所订阅的平台（{1}），因此该站点只有它的索引", "the image has none of the platforms that %s subscribes to (%s), so only its index is there"],

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
@@ -269,8 +270,13 @@ func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup)
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addBlocker(out, r, g, unreachable)
 	}
-	if o.canTestAtOtherSites(r, g, out, sites) {
+
+	isPartlyOffline := out.GetState() == catalog.ObservedOffline && slices.ContainsFunc(sites, o.isOnline)
+	if isPartlyOffline && len(out.GetSites()) == 0 && catalog.IsCanary(r, g) {
+		// The group tests the release for later waves, and no site has it yet. An online site can run that test.
 		out.State = catalog.ObservedStaged
+	} else {
+		out.PartlyOffline = isPartlyOffline
 	}
 	return out
 }
@@ -410,19 +416,9 @@ func (o *observer) isNewGroup(h *treev1.GroupHealth) bool {
 	return ok && len(stored.GetSites()) == 0
 }
 
-// canTestAtOtherSites reports whether a canary group should count as staged although one of its sites is
-// offline. A canary is a group that tests the release for later waves. The result is true if another site of
-// the group is online, and no site has the release yet. The online site can then still run the test.
-func (o *observer) canTestAtOtherSites(
-	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, observed *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
-) bool {
-	if observed.GetState() != catalog.ObservedOffline || len(observed.GetSites()) > 0 {
-		return false
-	}
-	isOnline := func(h *treev1.SiteHealth) bool {
-		return states.OfSite(h) != states.SiteUnknown && o.whyOffline(h) == nil
-	}
-	return slices.ContainsFunc(sites, isOnline) && catalog.IsCanary(r, g)
+// isOnline reports whether a site has reported, and can store images.
+func (o *observer) isOnline(h *treev1.SiteHealth) bool {
+	return states.OfSite(h) != states.SiteUnknown && o.whyOffline(h) == nil
 }
 
 // addBlocker records in out what prevents a group from getting the release: a freeze, an unreachable site, or
@@ -494,7 +490,8 @@ func (o *observer) isItemRolledBack(
 
 // isUnreleased reports whether a group has not got the release yet.
 func isUnreleased(g *catalogv1.RolloutGroup) bool {
-	return slices.Contains([]string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}, g.GetPhase())
+	waitingPhases := []string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}
+	return slices.Contains(waitingPhases, g.GetPhase()) || running.IsDeferred(g)
 }
 
 // everReleased reports whether a group was given the release at least once, even if it was rolled back since.

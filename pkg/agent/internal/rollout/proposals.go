@@ -157,7 +157,8 @@ func compareObservations(before, after []*catalogv1.ObservedGroup) (statesChange
 	for i := range after {
 		old := before[i]
 		current := after[i]
-		sameTags := old.GetState() == current.GetState() && slices.Equal(old.GetSites(), current.GetSites())
+		sameState := old.GetState() == current.GetState() && old.GetPartlyOffline() == current.GetPartlyOffline()
+		sameTags := sameState && slices.Equal(old.GetSites(), current.GetSites())
 		sameHealth := old.GetContact() == current.GetContact() &&
 			isSameRunningState(old.GetRunning(), current.GetRunning())
 		if !sameTags || !sameHealth || current.GetConfirmed() {

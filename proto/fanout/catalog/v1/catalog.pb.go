@@ -8237,6 +8237,7 @@ type RolloutGroup struct {
 	// obstacle is the machine-readable part of reason: it says what blocks the group. It requires feature level 6.
 	Obstacle Obstacle `protobuf:"varint,13,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
 	// awaited means that the group can't get the release now, and that its wave waits for it: see Wave.needs_canary.
+	// After its wave, it means that the rollout waits for the group to be healthy again: see doubted.
 	// It requires feature level 9.
 	Awaited bool `protobuf:"varint,14,opt,name=awaited,proto3" json:"awaited,omitempty"`
 	// running is what the group's clusters last reported of the release while the rollout observed them. After a
@@ -8260,8 +8261,14 @@ type RolloutGroup struct {
 	// nothing_to_stage means that the group was ready only because it wanted none of the images, or was in shadow
 	// mode. It may therefore also lack the images in the field before.
 	NothingToStage bool `protobuf:"varint,22,opt,name=nothing_to_stage,json=nothingToStage,proto3" json:"nothing_to_stage,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// doubted means that the group had passed, and that its clusters have since reported the release as not healthy.
+	// It stays set while they are silent. This field and the field below require feature level 12.
+	Doubted bool `protobuf:"varint,23,opt,name=doubted,proto3" json:"doubted,omitempty"`
+	// failed_in_pause means that the group has failed during the current pause. Such a failure ends if the group
+	// recovers before the rollout is resumed.
+	FailedInPause bool `protobuf:"varint,24,opt,name=failed_in_pause,json=failedInPause,proto3" json:"failed_in_pause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RolloutGroup) Reset() {
@@ -8444,6 +8451,20 @@ func (x *RolloutGroup) GetSoakRestarts() uint32 {
 func (x *RolloutGroup) GetNothingToStage() bool {
 	if x != nil {
 		return x.NothingToStage
+	}
+	return false
+}
+
+func (x *RolloutGroup) GetDoubted() bool {
+	if x != nil {
+		return x.Doubted
+	}
+	return false
+}
+
+func (x *RolloutGroup) GetFailedInPause() bool {
+	if x != nil {
+		return x.FailedInPause
 	}
 	return false
 }
@@ -9037,8 +9058,10 @@ type ObservedGroup struct {
 	Tested []uint32 `protobuf:"varint,10,rep,packed,name=tested,proto3" json:"tested,omitempty"`
 	// nothing_to_stage has the same meaning as in RolloutGroup.
 	NothingToStage bool `protobuf:"varint,11,opt,name=nothing_to_stage,json=nothingToStage,proto3" json:"nothing_to_stage,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// partly_offline means that the state is offline, although some site of the group can take the release.
+	PartlyOffline bool `protobuf:"varint,12,opt,name=partly_offline,json=partlyOffline,proto3" json:"partly_offline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ObservedGroup) Reset() {
@@ -9144,6 +9167,13 @@ func (x *ObservedGroup) GetTested() []uint32 {
 func (x *ObservedGroup) GetNothingToStage() bool {
 	if x != nil {
 		return x.NothingToStage
+	}
+	return false
+}
+
+func (x *ObservedGroup) GetPartlyOffline() bool {
+	if x != nil {
+		return x.PartlyOffline
 	}
 	return false
 }
@@ -11301,7 +11331,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xe9\x06\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xab\a\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -11325,7 +11355,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06soaked\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\x06soaked\x127\n" +
 	"\tlast_loss\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12#\n" +
 	"\rsoak_restarts\x18\x15 \x01(\rR\fsoakRestarts\x12(\n" +
-	"\x10nothing_to_stage\x18\x16 \x01(\bR\x0enothingToStage\"\x92\x01\n" +
+	"\x10nothing_to_stage\x18\x16 \x01(\bR\x0enothingToStage\x12\x18\n" +
+	"\adoubted\x18\x17 \x01(\bR\adoubted\x12&\n" +
+	"\x0ffailed_in_pause\x18\x18 \x01(\bR\rfailedInPause\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
@@ -11400,7 +11432,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1e.fanout.catalog.v1.JoinedGroupR\x06joined\"7\n" +
 	"\vJoinedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\"\x9b\x03\n" +
+	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xc2\x03\n" +
 	"\rObservedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -11413,7 +11445,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\tconfirmed\x18\t \x01(\bR\tconfirmed\x12\x16\n" +
 	"\x06tested\x18\n" +
 	" \x03(\rR\x06tested\x12(\n" +
-	"\x10nothing_to_stage\x18\v \x01(\bR\x0enothingToStage\"\xe5\x01\n" +
+	"\x10nothing_to_stage\x18\v \x01(\bR\x0enothingToStage\x12%\n" +
+	"\x0epartly_offline\x18\f \x01(\bR\rpartlyOffline\"\xe5\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +

@@ -1,0 +1,156 @@
+package catalog
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/feature"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
+)
+
+// A rollout decides whether a group may have the release at the time when the group can take it, and not in
+// advance. Two rules follow from that.
+//
+// A wave that does not wait for an absent group "defers" it: the group has the phase offline, and no layer names
+// it. When it is back and has the content, it awaits the release like any other group. So a pause, an abort or a
+// failure also stops the groups that were asleep. When the rollout succeeds, all deferred groups get the release.
+//
+// No group starts while an earlier wave is "in doubt": its groups had passed, but the release is no longer healthy
+// there. That is no failure yet, so the rollout waits for health, for a failure, or for a person to skip them.
+
+// checksEachGroup reports whether the rules of this file apply at the command's feature level.
+func (e *edit) checksEachGroup() bool { return e.machine.level >= feature.ContinuousChecks }
+
+// isAbsent reports whether a group was just observed to have no site that can take the release.
+func (a *advancer) isAbsent(g *catalogv1.RolloutGroup) bool {
+	return a.isAway(g) && !a.observationOf(g).GetPartlyOffline()
+}
+
+// passOver lets a wave continue without a group that is offline or frozen. If some sites of the group are online,
+// it gets the release now, so that they do not wait for the others. Otherwise it is deferred.
+func (a *advancer) passOver(g *catalogv1.RolloutGroup) {
+	isDeferred := a.checksEachGroup() && a.isAbsent(g)
+	if !isDeferred {
+		a.addToRelease(g)
+	}
+	a.setGroupPhase(g, GroupOffline)
+	a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", g.Group, storedtext.Of(g)))
+}
+
+// observeDeferred applies the observation of a deferred group. The rollout does not wait for the group's content,
+// so the group stays deferred until it is ready for the release.
+func (a *advancer) observeDeferred(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) (phaseChanged bool) {
+	if o.State == ObservedStaged || o.State == ObservedDelivered || o.PartlyOffline {
+		return a.observeUnreleased(g, o)
+	}
+	return a.setObservedState(g, GroupOffline, o)
+}
+
+// missesItsWave reports whether a group without the release must be deferred, because it is absent and its wave
+// has finished releasing. The group has joined late, or has gone away again before the rollout could start it.
+func (a *advancer) missesItsWave(g *catalogv1.RolloutGroup) bool {
+	movesForward := !Ended(a.rollout) && !isRollingBack(a.rollout)
+	return a.checksEachGroup() && movesForward && a.isAbsent(g) && a.hasFinishedReleasing(g.Wave)
+}
+
+// releaseToDeferred gives the release to all deferred groups, as the last step before the rollout succeeds. It
+// does nothing and returns false if a group that lacks the release may not get it yet.
+func (a *advancer) releaseToDeferred() (done bool) {
+	if !a.checksEachGroup() {
+		return true
+	}
+
+	for _, g := range a.rollout.Groups {
+		lacksRelease := running.IsDeferred(g) || awaitsRelease(g)
+		if lacksRelease && a.isInDoubt() {
+			return false
+		}
+		if otherID := a.waitsFor[g.Group]; otherID != "" && running.IsDeferred(g) {
+			a.setGroupState(g, g.Phase, waitsForRolloutReason(otherID))
+			return false
+		}
+	}
+
+	for _, g := range a.rollout.Groups {
+		if running.IsDeferred(g) {
+			a.addToRelease(g)
+		}
+	}
+	return true
+}
+
+// noteDoubt records whether the release has stopped being healthy in a group that had passed. It must be called
+// before the group stores health, the new report of its clusters.
+//
+// Silence changes nothing. A group that merely sleeps raises no doubt, and going to sleep does not remove one.
+func (a *advancer) noteDoubt(g *catalogv1.RolloutGroup, health *catalogv1.Running) {
+	if !a.checksEachGroup() || !running.AwaitsHealth(a.rollout, g) {
+		return
+	}
+
+	hadPassed := g.Phase == GroupSucceeded || isHealthyTester(g)
+	switch {
+	case health == nil, running.IsDone(health.State):
+		g.Doubted = false
+	case health.State != running.Unknown && hadPassed:
+		g.Doubted = true
+	}
+}
+
+// isInDoubt reports whether an earlier wave keeps the rollout from starting further groups.
+func (a *advancer) isInDoubt() bool { return len(a.groupsInDoubt()) > 0 }
+
+// groupsInDoubt returns the doubted groups of the first earlier wave whose result no longer stands. That is a wave
+// that would fail if these groups did, or in which no other group has tested the release.
+func (a *advancer) groupsInDoubt() []*catalogv1.RolloutGroup {
+	for i, plan := range a.rollout.Plan.Waves[:a.rollout.Wave] {
+		var doubted []*catalogv1.RolloutGroup
+		hasOtherTester := false
+		for g := range a.groupsOf(uint32(i)) {
+			switch {
+			case g.Doubted && isSucceededOrOffline(g):
+				doubted = append(doubted, g)
+			case isTesting(g) && g.GetRunning().GetState() != running.Unused:
+				hasOtherTester = true
+			}
+		}
+		if len(doubted) == 0 || a.machine.groupRules().hasException(a.rollout.Waves[i], PastFailures) {
+			continue
+		}
+
+		possibleFailures := len(doubted) + len(running.NewFailures(a.rollout, uint32(i)))
+		if possibleFailures > int(plan.MaxFailures) || !hasOtherTester {
+			return doubted
+		}
+	}
+	return nil
+}
+
+// markDoubted marks the groups in doubt as awaited, and explains the wait in the rollout's reason. It does so as
+// soon as the doubt arises, so that a person can look before the next wave is due.
+func (a *advancer) markDoubted() {
+	if !a.checksEachGroup() {
+		return
+	}
+
+	doubted := a.groupsInDoubt()
+	isNewWait := len(doubted) > 0 && !slices.ContainsFunc(doubted, (*catalogv1.RolloutGroup).GetAwaited)
+	for _, g := range a.rollout.Groups {
+		if g.Wave < a.rollout.Wave {
+			g.Awaited = slices.Contains(doubted, g)
+		}
+	}
+
+	switch {
+	case len(doubted) > 0:
+		first := doubted[0]
+		why := storedtext.New("no-longer-healthy", "the release is no longer healthy in %s, which had passed wave %s",
+			first.Group, a.rollout.Waves[first.Wave].Name)
+		a.explainWait(first, why, isNewWait)
+	case !slices.ContainsFunc(a.rollout.Groups, (*catalogv1.RolloutGroup).GetAwaited):
+		a.rollout.Reason = ""
+		a.rollout.Why = nil
+	}
+}
