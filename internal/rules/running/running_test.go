@@ -46,6 +46,42 @@ func TestSummarize(t *testing.T) {
 	}
 }
 
+func TestSummarize_SharedImage(t *testing.T) {
+	subject := func(name string) Subject {
+		return Subject{Repository: name, Tag: "live", Digest: name, Digests: []string{name}, ReleasedRevision: 1, Same: sameImage}
+	}
+	entry := func(workload, name, state string) Image {
+		return Image{Workload: workload, Repository: name, Digest: name, State: state, Since: 1}
+	}
+	cluster := Cluster{
+		CatalogDigest: func(repository, _ string) string { return repository },
+		Workloads: []Image{
+			entry("shop", "web", Healthy), entry("shop", "proxy", Healthy),
+			entry("pay", "pay", Failing), entry("pay", "proxy", Starting),
+			entry("db", "db", Failing),
+		},
+	}
+	shop := []Subject{subject("web"), subject("proxy"), subject("db")}
+	pay := []Subject{subject("pay"), subject("proxy")}
+
+	for _, tt := range []struct {
+		name, image string
+		unchangedIn []Subject
+		want        string
+	}{
+		{"another team's crash", "proxy", shop, Healthy},
+		{"the team's own crash", "proxy", pay, Starting},
+		{"a sidecar that the release changes", "proxy", nil, Starting},
+		{"an unchanged service", "db", shop, Failing},
+	} {
+		s := subject(tt.image)
+		s.UnchangedIn = tt.unchangedIn
+		if got := Summarize([]Cluster{cluster}, s); got.GetState() != tt.want {
+			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
+		}
+	}
+}
+
 func TestSplitName(t *testing.T) {
 	for name, want := range map[string]string{
 		"web": "web latest", "prod/web:1.2": "prod/web 1.2", "host:5000/prod/web": "prod/web latest", "localhost/web:a": "web a",

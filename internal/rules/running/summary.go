@@ -57,6 +57,8 @@ type Subject struct {
 	Replaced []string
 	// AlsoReleased are other images of the repository that are released at the same time.
 	AlsoReleased []string
+	// UnchangedIn has all images of the release, if that lists the subject but does not change it: see ownEntries.
+	UnchangedIn []Subject
 	// Same reports whether the digest reported, from a cluster, identifies the image with the digest image. The
 	// two need not be equal: for example, a cluster may report the manifest of one platform.
 	Same func(reported, image string) bool
@@ -146,10 +148,43 @@ func Summarize(clusters []Cluster, subject Subject) (combined *catalogv1.Running
 		if subject.RolledBack {
 			combined = Worst(combined, c.stateAfterRollback(entries, subject))
 		} else {
-			combined = Worst(combined, c.releaseState(entries, subject))
+			combined = Worst(combined, c.releaseState(c.ownEntries(entries, subject), subject))
 		}
 	}
 	return combined
+}
+
+// ownEntries leaves out the workloads that use an unchanged image for another product. Several teams may list the
+// same sidecar in their releases, and a crash in one team's pods says nothing about the release of another.
+//
+// A workload belongs to the release if it also uses another of the release's repositories. If the image is in no
+// such workload, it is a service of its own, and all entries are returned.
+func (c Cluster) ownEntries(entries []Image, subject Subject) []Image {
+	if len(subject.UnchangedIn) == 0 {
+		return entries
+	}
+
+	usesSubject := map[string]bool{}
+	for _, entry := range entries {
+		if _, isRelevant := c.digestOf(entry, subject); isRelevant && entry.Workload != "" {
+			usesSubject[entry.Workload] = true
+		}
+	}
+
+	isOwn := map[string]bool{}
+	for _, entry := range entries {
+		isOtherPart := func(part Subject) bool {
+			_, isRelevant := c.digestOf(entry, part)
+			return isRelevant && part.Repository != subject.Repository
+		}
+		if usesSubject[entry.Workload] && slices.ContainsFunc(subject.UnchangedIn, isOtherPart) {
+			isOwn[entry.Workload] = true
+		}
+	}
+	if len(isOwn) == 0 {
+		return entries
+	}
+	return slices.DeleteFunc(slices.Clone(entries), func(entry Image) bool { return !isOwn[entry.Workload] })
 }
 
 // releaseState returns the state of a release at the cluster. It is one of these:

@@ -17,6 +17,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
 )
 
 // serviceAccountDir is where Kubernetes mounts the service account of a pod.
@@ -87,6 +90,13 @@ var (
 		{kind: kindHelmRelease, apiPath: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},
 	}
 
+	applicationResource = resource{
+		kind:     kindApplication,
+		apiPath:  "apis/argoproj.io/v1alpha1",
+		name:     "applications",
+		optional: true,
+	}
+
 	// A controller here is an object that runs pods from a template.
 	controllerResources = []resource{
 		{kind: kindDeployment, apiPath: "apis/apps/v1", name: "deployments"},
@@ -122,12 +132,12 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 		}
 	}
 
-	// The Role of an older Helm chart does not allow listing CronJobs. The report is then made without them, and
-	// the error is kept only for a warning.
+	all.applications, err = list[application](ctx, sess, applicationResource)
+	if err := all.tolerateForbidden(err); err != nil {
+		return nil, err
+	}
 	all.cronJobs, err = list[cronJob](ctx, sess, cronJobResource)
-	if errors.Is(err, errForbidden) {
-		all.cronJobsErr = err
-	} else if err != nil {
+	if err := all.tolerateForbidden(err); err != nil {
 		return nil, err
 	}
 
@@ -144,6 +154,16 @@ func (c *Cluster) read(ctx context.Context) (*objects, error) {
 		return nil, err
 	}
 	return all, nil
+}
+
+// tolerateForbidden returns the error of a list, unless the reporter was not allowed to make it. The Role of an older
+// Helm chart lacks some kinds. The report is then made without them, and the error is kept only for a warning.
+func (all *objects) tolerateForbidden(err error) error {
+	if errors.Is(err, errForbidden) {
+		all.forbidden = errors.Join(all.forbidden, err)
+		return nil
+	}
+	return err
 }
 
 // session is the connection to the API server for one round. Each round opens a new session, because
@@ -217,7 +237,7 @@ func listPages[T any](ctx context.Context, s *session, res resource, namespace s
 			Items    []T
 		}
 		address := fmt.Sprintf("%s/%s/namespaces/%s/%s?%s", s.url, res.apiPath, namespace, res.name, query.Encode())
-		if err := s.get(ctx, address, res.onlyMetadata, &page); err != nil {
+		if err := s.getPatiently(ctx, address, res.onlyMetadata, &page); err != nil {
 			return nil, err
 		}
 		if page.Metadata == nil {
@@ -238,6 +258,37 @@ var (
 	errForbidden   = errors.New(`the service account may not do that: run "helm upgrade" to restore its Role, ` +
 		"or remove the namespace from reporter.namespaces")
 )
+
+const (
+	// maxRetries is how often one request is repeated when the API server asks for that.
+	maxRetries = 3
+	// maxRetryWait is the longest wait for such a repetition. The round fails if the server asks for more.
+	maxRetryWait = 10 * time.Second
+	// maxRetryAfter bounds the time that the server may ask for.
+	maxRetryAfter = 10 * time.Minute
+)
+
+// busyError means that the API server has refused a request with the header Retry-After.
+type busyError struct{ retryAfter time.Duration }
+
+func (e busyError) Error() string {
+	return fmt.Sprintf("the API server is busy, and asks to wait for %s: check its load", e.retryAfter)
+}
+
+// getPatiently is like get, but repeats a request after a short wait if the API server asks for that. So one
+// throttled request does not cost the whole round.
+func (s *session) getPatiently(ctx context.Context, address string, onlyMetadata bool, into any) error {
+	for retries := 0; ; retries++ {
+		err := s.get(ctx, address, onlyMetadata, into)
+		busy, isBusy := errors.AsType[busyError](err)
+		if !isBusy || retries == maxRetries || busy.retryAfter > maxRetryWait {
+			return err
+		}
+		if !wait.Sleep(ctx, busy.retryAfter) {
+			return err
+		}
+	}
+}
 
 // get requests a list from the API server, and decodes the JSON of the response into the value that into
 // points to. If onlyMetadata is true, it asks the server to omit everything but the objects' metadata.
@@ -272,6 +323,11 @@ func (s *session) get(ctx context.Context, address string, onlyMetadata bool, in
 		return errors.New("the API server refuses the token of the service account: delete the pod, so that it gets a new one")
 	case http.StatusForbidden:
 		return errForbidden
+	}
+
+	// Kubernetes gives Retry-After in seconds, and never as a date.
+	if seconds, err := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 32); err == nil {
+		return busyError{retryAfter: min(time.Duration(seconds)*time.Second, maxRetryAfter)}
 	}
 	return fmt.Errorf("the API server answers with the status %d: check its health", resp.StatusCode)
 }

@@ -1,14 +1,20 @@
 package kubereport
 
 import (
+	"context"
 	"encoding/pem"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // serve starts an API server without Flux that accepts the token "new". pods answers for the pods of namespace shop.
@@ -20,7 +26,7 @@ func serve(t *testing.T, pods http.HandlerFunc) *Cluster {
 			w.WriteHeader(http.StatusUnauthorized)
 		case strings.Contains(r.URL.Path, "fluxcd"):
 			http.NotFound(w, r)
-		case strings.HasSuffix(r.URL.Path, "/cronjobs"): // as with the Role of 0.6.0
+		case strings.HasSuffix(r.URL.Path, "/cronjobs"), strings.HasSuffix(r.URL.Path, "/applications"): // as with the Role of 0.6.0
 			w.WriteHeader(http.StatusForbidden)
 		case r.URL.Path == "/api/v1/namespaces/shop/pods":
 			pods(w, r)
@@ -59,8 +65,43 @@ func TestRead_PagesWithANewToken(t *testing.T) {
 	if err != nil || len(all.pods) != 2 || all.pods[1].ref() != (ref{kindPod, "shop", "second"}) {
 		t.Fatalf("got %+v, %v", all, err)
 	}
-	if !strings.Contains(fmt.Sprint(all.cronJobsErr), "listing cronjobs") {
-		t.Errorf("what it may not list is named as %v", all.cronJobsErr)
+	for _, want := range []string{"listing cronjobs", "listing applications"} {
+		if !strings.Contains(fmt.Sprint(all.forbidden), want) {
+			t.Errorf("what it may not list is named as %v", all.forbidden)
+		}
+	}
+}
+
+func TestRead_RetryAfter(t *testing.T) {
+	for _, tt := range []struct {
+		retryAfter   string
+		refusals     int
+		wantRequests int
+		wantPause    time.Duration // 0 if the round succeeds
+	}{
+		{retryAfter: "0", refusals: 2, wantRequests: 3},
+		{retryAfter: "0", refusals: 100, wantRequests: 1 + maxRetries, wantPause: 2 * minPause},
+		{retryAfter: "300", refusals: 1, wantRequests: 1, wantPause: 5 * time.Minute},
+	} {
+		var requests atomic.Int64
+		c := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+			if requests.Add(1) <= int64(tt.refusals) {
+				w.Header().Set("Retry-After", tt.retryAfter)
+				w.WriteHeader(http.StatusTooManyRequests)
+			}
+			fmt.Fprint(w, `{"metadata": {}}`)
+		})
+		r := &reporter{
+			read:    c.read,
+			send:    func(context.Context, *adminv1.ReportClusterRequest) error { return nil },
+			log:     slog.New(slog.DiscardHandler),
+			tracker: newTracker(DefaultGrace),
+		}
+
+		pause, err := r.round(t.Context())
+		if (err != nil) != (tt.wantPause > 0) || pause < tt.wantPause || requests.Load() != int64(tt.wantRequests) {
+			t.Errorf("%+v: got %d requests, a pause of %s, and the error %v", tt, requests.Load(), pause, err)
+		}
 	}
 }
 

@@ -245,12 +245,12 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 		if obs.role == running.Present {
 			continue // its pod proves nothing, for example because it has an earlier template
 		}
-		result = worse(result, e.excuseOldFailure(obs.verdict, appliedAt))
+		result = worse(result, excuseOldFailure(obs.verdict, appliedAt, e.now))
 	}
 	for _, child := range e.children[a.ref()] {
 		if !visited[child.ref()] {
 			childVerdict := e.evaluateApplier(child, visited)
-			result = worse(result, e.excuseOldFailure(childVerdict, appliedAt))
+			result = worse(result, excuseOldFailure(childVerdict, appliedAt, e.now))
 		}
 	}
 	return worse(result, e.checkCoverage(a))
@@ -258,13 +258,13 @@ func (e *fluxEvaluator) evaluateApplier(a *applier, visited map[ref]bool) verdic
 
 // excuseOldFailure lowers a failure to "starting" if it began before the revision was applied, since the new
 // manifests may be the fix. After repairGrace, the failure counts again. Other verdicts are returned unchanged.
-func (e *fluxEvaluator) excuseOldFailure(v verdict, appliedAt time.Time) verdict {
+func excuseOldFailure(v verdict, appliedAt, now time.Time) verdict {
 	if !v.isFailing() || v.since.IsZero() {
 		return v
 	}
 
 	failedBeforeApply := appliedAt.Sub(v.since) > statusLag // closer times may belong to the same event
-	if failedBeforeApply && e.now.Sub(appliedAt) < repairGrace {
+	if failedBeforeApply && now.Sub(appliedAt) < repairGrace {
 		return starting("since before these manifests, %s", v.reason)
 	}
 	return v
@@ -367,8 +367,13 @@ func (e *fluxEvaluator) checkCoverage(a *applier) verdict {
 	kinds := []string{kindDeployment, kindStatefulSet, kindDaemonSet, kindKustomization, kindHelmRelease}
 	for _, r := range a.inventory() {
 		if slices.Contains(kinds, r.Kind) && !e.listed[r] {
-			return starting("the reporter does not see %s: check that reporter.namespaces has its namespace", r)
+			return notListed(r)
 		}
 	}
 	return healthy
+}
+
+// notListed returns the verdict on manifests that contain an object which the reporter has not read.
+func notListed(r ref) verdict {
+	return starting("the reporter does not see %s: check that reporter.namespaces has its namespace", r)
 }

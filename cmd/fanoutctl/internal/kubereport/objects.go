@@ -2,19 +2,20 @@ package kubereport
 
 import "time"
 
-// The types in this file mirror the objects of Kubernetes and Flux, with only the few fields that the reporter
+// The types in this file mirror the objects of Kubernetes, Flux and Argo CD, with only the few fields that the reporter
 // reads. Most fields need no tags, because encoding/json ignores the case of names.
 
 // objects is everything that the reporter has read in one round.
 type objects struct {
-	sources     []source
-	appliers    []applier
-	controllers []controller
-	replicaSets []object
-	pods        []pod
-	cronJobs    []cronJob
-	// cronJobsErr is set if the reporter was not allowed to list the CronJobs. It can report without them.
-	cronJobsErr error
+	sources      []source
+	appliers     []applier
+	controllers  []controller
+	replicaSets  []object
+	pods         []pod
+	cronJobs     []cronJob
+	applications []application
+	// forbidden is set if the reporter was not allowed to list a kind without which it can still report.
+	forbidden error
 }
 
 // These are the kinds of the objects that the reporter reads.
@@ -29,6 +30,7 @@ const (
 	kindOCIRepository = "OCIRepository"
 	kindKustomization = "Kustomization"
 	kindHelmRelease   = "HelmRelease"
+	kindApplication   = "Application"
 )
 
 // ref identifies an object in the cluster. It has nothing to do with the ref of an image.
@@ -142,6 +144,13 @@ type pod struct {
 type podSpec struct {
 	RestartPolicy              string
 	InitContainers, Containers []container
+	Volumes                    []volume
+}
+
+// volume is a volume of a pod. Image.Reference is empty unless the volume mounts an image.
+type volume struct {
+	Name  string
+	Image struct{ Reference string }
 }
 
 type container struct {
@@ -157,6 +166,11 @@ type containerStatus struct {
 		Waiting    struct{ Reason, Message string }
 		Running    *struct{ StartedAt time.Time }
 		Terminated *termination
+	}
+	VolumeMounts []struct {
+		Name string
+		// ImageRef is NAME@DIGEST for an image volume. Only a kubelet with the feature ImageVolumeWithDigest sets it.
+		VolumeStatus struct{ Image struct{ ImageRef string } }
 	}
 }
 
@@ -198,4 +212,41 @@ type attempt struct {
 	FirstReconciled      time.Time
 	LastReconciledStatus string
 	Metadata             struct{ Revision string }
+}
+
+// application is an Application of Argo CD, which applies the manifests of its sources to a cluster.
+type application struct {
+	object
+	Spec   struct{ Destination struct{ Server, Name string } }
+	Status struct {
+		// Sync compares the cluster with the newest revisions of the sources.
+		Sync struct {
+			revisions
+			Status     string
+			ComparedTo struct {
+				Source  applicationSource
+				Sources []applicationSource
+			}
+		}
+		// OperationState describes the running sync, or else the last one.
+		OperationState struct {
+			Phase, Message string
+			FinishedAt     time.Time
+			SyncResult     revisions
+		}
+		// History has the successful syncs. The newest comes last.
+		History []struct {
+			revisions
+			DeployedAt time.Time
+		}
+		Resources []ref
+	}
+}
+
+type applicationSource struct{ RepoURL string }
+
+// revisions has the revision of an Application's only source, or else one for each of its sources.
+type revisions struct {
+	Revision  string
+	Revisions []string
 }

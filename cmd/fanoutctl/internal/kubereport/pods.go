@@ -36,6 +36,20 @@ var startErrors = append([]string{
 
 func (p *pod) hasEnded() bool { return p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" }
 
+// revision identifies the template from which the pod's owner has made it. It is empty if that is not known.
+func (p *pod) revision() string {
+	if owner := p.owner(); owner.Kind == kindReplicaSet {
+		return owner.Name
+	}
+	return p.Metadata.Labels["controller-revision-hash"]
+}
+
+// withoutSidecars returns the containers of a pod, except for the init containers that keep running beside the others.
+func (s podSpec) withoutSidecars() []container {
+	isSidecar := func(c container) bool { return c.RestartPolicy == "Always" }
+	return slices.Concat(slices.DeleteFunc(slices.Clone(s.InitContainers), isSidecar), s.Containers)
+}
+
 // wasDisrupted reports whether Kubernetes has ended the pod, as in an eviction or the shutdown of a node.
 func (p *pod) wasDisrupted() bool {
 	return p.Status.Reason != "" || p.Status.Conditions.get("DisruptionTarget").isTrue()

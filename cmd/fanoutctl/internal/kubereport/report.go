@@ -82,8 +82,8 @@ func digestOf(text string) string {
 	return ""
 }
 
-// observation is the verdict on an image that follows from one container, or from one artifact that Flux
-// applies.
+// observation is the verdict on an image that follows from one container or volume, or from one artifact that Flux
+// or Argo CD applies.
 type observation struct {
 	image
 	verdict
@@ -135,8 +135,9 @@ func (t *tracker) buildReport(all *objects, now time.Time) *adminv1.ReportCluste
 	observations = append(observations, deletedBeforeHealthy...)
 	observations = append(observations, evaluateCronJobs(all.cronJobs)...)
 
-	// Flux's artifacts come last, since their verdicts depend on the observations of the workloads.
+	// Artifacts with manifests come last, since their verdicts depend on the observations of the workloads.
 	observations = append(observations, newFluxEvaluator(all, workloads, now).evaluate()...)
+	observations = append(observations, evaluateApplications(all.applications, workloads, now)...)
 
 	return &adminv1.ReportClusterRequest{
 		Images:    reportEntries(byImage(observations)),

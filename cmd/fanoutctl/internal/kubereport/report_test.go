@@ -204,6 +204,10 @@ func TestJudge_OtherOwners(t *testing.T) {
 			s.become(kindDaemonSet)
 			set(s.owner, `{'status': {'desiredNumberScheduled': 2, 'updatedNumberScheduled': 2}}`)
 		}},
+		{"injected sidecars in one revision", "a healthy 1/1, b healthy 1/1", "", func(s *scene) {
+			s.addPod(2, digestA).Spec.Containers[0].Image = "web:1"
+			s.controllers = nil
+		}},
 		{"an operator in its update", "a starting 1/1, b starting 1/1", "different images", func(s *scene) {
 			s.addPod(1, digestA).Spec.Containers[0].Image = "web:1"
 			s.become("Database")

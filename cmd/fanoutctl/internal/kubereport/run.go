@@ -111,7 +111,9 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 	all, err := r.read(readCtx)
 	pause = min(max(minPause, pauseFactor*time.Since(start)), maxPause)
 	if err != nil {
-		return max(pause, 2*minPause), err // ask a failing API server less often
+		// Ask a failing API server less often, and not before the time that it has asked for.
+		busy, _ := errors.AsType[busyError](err)
+		return max(pause, 2*minPause, busy.retryAfter), err
 	}
 
 	report := r.tracker.buildReport(all, start)
@@ -127,8 +129,8 @@ func (r *reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 		r.warnIncomplete(fmt.Errorf(
 			"the workloads have %d images, and only %d can be told apart: divide the namespaces among several reporters",
 			n, running.MaxWorkloads))
-	} else if all.cronJobsErr != nil {
-		r.warnIncomplete(all.cronJobsErr)
+	} else if all.forbidden != nil {
+		r.warnIncomplete(all.forbidden)
 	}
 
 	report.Ttl = durationpb.New(ttlFactor * pause)

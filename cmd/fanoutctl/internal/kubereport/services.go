@@ -241,12 +241,19 @@ func (w *workload) checkUpdate() verdict {
 	return healthy
 }
 
-// checkSameImages replaces checkUpdate for a workload whose owner the reporter does not read. It assumes that
-// the update has finished if the containers with the same name have the same image in all pods.
+// checkSameImages replaces checkUpdate for a workload whose owner the reporter does not read. The update has finished
+// if all pods are of one revision, or if their containers with the same name have the same image.
+//
+// A service mesh injects a sidecar when a pod is created, so the pods of one template may have different versions of
+// it. That is why the revision comes first, and why the comparison leaves out the containers that are marked as sidecars.
 func (w *workload) checkSameImages() verdict {
+	if w.hasOneRevision() {
+		return healthy
+	}
+
 	images := map[string]string{} // by the container's name
 	for _, p := range w.current {
-		for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
+		for _, c := range p.Spec.withoutSidecars() {
 			if other, ok := images[c.Name]; ok && other != c.Image {
 				return starting("the pods of %s have different images", w.ref)
 			}
@@ -254,6 +261,16 @@ func (w *workload) checkSameImages() verdict {
 		}
 	}
 	return healthy
+}
+
+// hasOneRevision reports whether all current pods are known to come from the same template.
+func (w *workload) hasOneRevision() bool {
+	for _, p := range w.current {
+		if p.revision() == "" || p.revision() != w.current[0].revision() {
+			return false
+		}
+	}
+	return true
 }
 
 // recordUnproven stores in the history what to report if the service is stopped or deleted now. An image is

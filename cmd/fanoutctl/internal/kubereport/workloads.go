@@ -163,10 +163,14 @@ func (w *workload) templateID() string {
 		return fmt.Sprint(c.Metadata.UID, c.Metadata.Annotations, c.Status.UpdateRevision)
 	}
 
-	// Without a controller, the containers of the pods stand for the template.
+	// Without a controller, the revisions and the images of the pods stand for the template.
 	var parts []string
 	for _, p := range w.current {
-		parts = append(parts, fmt.Sprint(p.owner(), p.Spec.InitContainers, p.Spec.Containers))
+		part := p.revision()
+		for _, c := range p.Spec.withoutSidecars() {
+			part += " " + c.Image
+		}
+		parts = append(parts, part)
 	}
 	slices.Sort(parts)
 	return strings.Join(slices.Compact(parts), " ")
@@ -203,6 +207,8 @@ func (w *workload) observeOutdatedPods() (observations []observation) {
 			obs.role = running.Present
 			observations = append(observations, obs)
 		}
+		outdated := observation{verdict: starting("%s is outdated", p.ref())}
+		observations = append(observations, withRole(running.Present, p.observeVolumes([]observation{outdated}))...)
 	}
 	return observations
 }
@@ -226,23 +232,27 @@ func (w *workload) templatePod() *pod { return &pod{Spec: w.controller.Spec.Temp
 const notCounted = 0
 
 // observePod returns an observation for each container of a pod, with the verdict that check returns for the
-// container.
+// container. It adds one for each image that the pod mounts as a volume.
 //
 // The report counts the ready and the expected pods of each image, as in "2 of 3 pods are ready". expectedPods
 // is what p adds to the second number: 1 for p itself, more if p also stands for missing pods, or notCounted.
 // A pod counts once for each image, even if several of its containers have that image.
 func observePod(p *pod, expectedPods int, check func(podContainer) verdict) (observations []observation) {
 	for _, ctr := range p.containers() {
-		obs := ctr.observation(check(ctr))
+		observations = append(observations, ctr.observation(check(ctr)))
+	}
+	observations = append(observations, p.observeVolumes(observations)...)
+
+	for i := range observations {
+		obs := &observations[i]
 		isSameImage := func(other observation) bool { return other.image == obs.image }
-		isFirstWithImage := !slices.ContainsFunc(observations, isSameImage)
+		isFirstWithImage := !slices.ContainsFunc(observations[:i], isSameImage)
 		if isFirstWithImage {
 			obs.total = uint32(expectedPods)
 		}
 		if obs.total > 0 && p.Status.Conditions.get("Ready").isTrue() {
 			obs.ready = 1
 		}
-		observations = append(observations, obs)
 	}
 	return observations
 }

@@ -78,6 +78,7 @@ rules:
 - {verbs: [list], apiGroups: [source.toolkit.fluxcd.io], resources: [ocirepositories]}
 - {verbs: [list], apiGroups: [kustomize.toolkit.fluxcd.io], resources: [kustomizations]}
 - {verbs: [list], apiGroups: [helm.toolkit.fluxcd.io], resources: [helmreleases]}
+- {verbs: [list], apiGroups: [argoproj.io], resources: [applications]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -24,7 +24,12 @@ func (c *Controller) subjects(
 		changed = append(changed, others...)
 		others = nil
 	}
-	return changed, append(others, c.unchangedSubjects(o, r, g)...)
+
+	others = append(others, c.unchangedSubjects(o, r, g)...)
+	for i := range others {
+		others[i].unchanged = true
+	}
+	return changed, others
 }
 
 // itemSubjects returns the subjects for the items of a rollout, divided by whether the group already had their
@@ -91,6 +96,7 @@ func (o *observer) newSubject(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, i
 	return subject{
 		ref:        ref,
 		digest:     it.GetTarget().GetDigest(),
+		rollout:    r.GetId(),
 		sourceTag:  it.GetSourceTag(),
 		rolledBack: isRolloutRolledBack(r),
 		onDemand:   !o.fabric.Wants(g.GetGroup(), ref),

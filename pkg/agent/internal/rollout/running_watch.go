@@ -43,6 +43,10 @@ const noItem = -1
 type subject struct {
 	ref    catalog.Ref
 	digest string
+	// rollout is the ID of the rollout that asks.
+	rollout string
+	// unchanged is true if the group had the image before the release, which changes other images there.
+	unchanged bool
 	// sourceTag is the tag from which the image was promoted.
 	sourceTag string
 	// rolledBack is true if the image should no longer run.
@@ -269,6 +273,8 @@ func (w *runningWatch) askOnce(
 			ReleasedRevision: s.releasedRevision,
 			Replaced:         strings.Fields(s.replaced + " " + s.unfinished),
 			Beside:           strings.Fields(s.concurrent),
+			Rollout:          s.rollout,
+			Unchanged:        s.unchanged,
 		})
 	}
 

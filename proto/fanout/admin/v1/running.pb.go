@@ -413,7 +413,11 @@ type RunningSubject struct {
 	// repository must move.
 	Replaced []string `protobuf:"bytes,7,rep,name=replaced,proto3" json:"replaced,omitempty"`
 	// beside lists the other images of the repository that are released at the same time.
-	Beside        []string `protobuf:"bytes,8,rep,name=beside,proto3" json:"beside,omitempty"`
+	Beside []string `protobuf:"bytes,8,rep,name=beside,proto3" json:"beside,omitempty"`
+	// rollout is the ID of the rollout that asks. The subjects with the same ID are one release.
+	Rollout string `protobuf:"bytes,9,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	// unchanged means that the group had the image before the release, which changes other images there.
+	Unchanged     bool `protobuf:"varint,10,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -502,6 +506,20 @@ func (x *RunningSubject) GetBeside() []string {
 		return x.Beside
 	}
 	return nil
+}
+
+func (x *RunningSubject) GetRollout() string {
+	if x != nil {
+		return x.Rollout
+	}
+	return ""
+}
+
+func (x *RunningSubject) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
 }
 
 // RunningResponse is signed by the group's leader, unless the leader has no certificate.
@@ -731,7 +749,7 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x05nonce\x18\x03 \x01(\fR\x05nonce\x12\x14\n" +
 	"\x05known\x18\x04 \x01(\x06R\x05known\x12-\n" +
 	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x18\n" +
-	"\adetails\x18\x06 \x01(\bR\adetails\"\xfb\x01\n" +
+	"\adetails\x18\x06 \x01(\bR\adetails\"\xb3\x02\n" +
 	"\x0eRunningSubject\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -744,7 +762,10 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"source_tag\x18\x05 \x01(\tR\tsourceTag\x12+\n" +
 	"\x11released_revision\x18\x06 \x01(\x04R\x10releasedRevision\x12\x1a\n" +
 	"\breplaced\x18\a \x03(\tR\breplaced\x12\x16\n" +
-	"\x06beside\x18\b \x03(\tR\x06beside\"k\n" +
+	"\x06beside\x18\b \x03(\tR\x06beside\x12\x18\n" +
+	"\arollout\x18\t \x01(\tR\arollout\x12\x1c\n" +
+	"\tunchanged\x18\n" +
+	" \x01(\bR\tunchanged\"k\n" +
 	"\x0fRunningResponse\x12\x16\n" +
 	"\x06answer\x18\x01 \x01(\fR\x06answer\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +

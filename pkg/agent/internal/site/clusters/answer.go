@@ -148,10 +148,21 @@ func (r *Reports) buildAnswer(current view, req *adminv1.RunningRequest) *adminv
 	}
 
 	same := r.newImageMatcher()
-	checksum := fnv.New64a()
+	var subjects []running.Subject
+	releases := map[string][]running.Subject{} // by the ID of the rollout
 	for _, asked := range req.GetSubjects() {
 		subject := r.expandSubject(asked)
 		subject.Same = same
+		subjects = append(subjects, subject)
+		releases[asked.GetRollout()] = append(releases[asked.GetRollout()], subject)
+	}
+
+	checksum := fnv.New64a()
+	for i, asked := range req.GetSubjects() {
+		subject := subjects[i]
+		if asked.GetUnchanged() {
+			subject.UnchangedIn = releases[asked.GetRollout()]
+		}
 		answer.Silent = current.appendSilent(answer.Silent, subject)
 
 		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(current.clusters, subject)}

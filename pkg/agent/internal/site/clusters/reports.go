@@ -157,7 +157,7 @@ func readEntries(cluster string, entries []*adminv1.ReportedImage, limit int) (i
 // storeInterval. Even if it writes nothing, it changes the entries of received: see rememberWorkloads.
 func (r *Reports) store(ctx context.Context, name string, received report, actor string) error {
 	now := r.Env.Believed()
-	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now), Images: distinctImages(received.images)}
+	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now), Images: r.distinctImages(received)}
 
 	if err := r.storeLock.Lock(ctx); err != nil {
 		return err
@@ -179,11 +179,13 @@ func (r *Reports) store(ctx context.Context, name string, received report, actor
 	return r.commitCluster(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
 }
 
-// distinctImages returns the images whose digest is known, sorted and without duplicates.
-func distinctImages(reported []running.Image) (images []*catalogv1.ClusterImage) {
-	for _, im := range reported {
-		if im.Digest != "" {
-			images = append(images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: im.Digest})
+// distinctImages returns the images of a report whose digest is known, sorted and without duplicates. An entry
+// without a digest, such as a volume that names only a tag, counts as the image of its tag.
+func (r *Reports) distinctImages(received report) (images []*catalogv1.ClusterImage) {
+	for _, im := range received.images {
+		digest := cmp.Or(im.Digest, r.servedDigest(received.catalog, im.Repository, im.Tag))
+		if digest != "" {
+			images = append(images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: digest})
 		}
 	}
 	slices.SortFunc(images, compareImages)
