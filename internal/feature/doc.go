@@ -89,6 +89,7 @@
 //   - The reason of a failed wave has the cause of the failure: see advancer.tooManyFailures.
 //   - An absent group gets the release only when it is back, and no group starts while an earlier wave is in doubt:
 //     see rollout_permit.go.
+//   - A wave can have checks that are repeated while it runs: see rollout_during.go.
 //   - A pause stops deadlines, and a failure during a pause ends if the group recovers: see advancer.staysFailed.
 //   - If an earlier wave stops a rollout, that wave is the one that has failed: see edit.closeWaves.
 package feature

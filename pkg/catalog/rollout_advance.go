@@ -157,6 +157,10 @@ func (a *advancer) applyTransition() (anyChanged bool) {
 
 	wave := a.rollout.Waves[a.rollout.Wave]
 	plan := a.rollout.Plan.Waves[a.rollout.Wave]
+	if a.watchDuringGates(wave, plan) {
+		return true
+	}
+
 	var changed bool
 	switch {
 	case wave.Opened == nil:
@@ -225,7 +229,7 @@ func (a *advancer) isInWindow() bool {
 type wavePass struct {
 	// mayRelease is true if the wave has no window, or if its window is open.
 	mayRelease bool
-	// isInDoubt is true if an earlier wave keeps the rollout from starting groups.
+	// isInDoubt is true if an earlier wave, or a bad answer to a check, keeps the rollout from starting groups.
 	isInDoubt bool
 	// hasBaselines is true if the wave's baselines are measured, or if it needs none.
 	hasBaselines bool
@@ -256,7 +260,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (c
 	awaitsCanaries := a.awaitCanaries()
 	pass := &wavePass{
 		mayRelease:    plan.Window == nil || a.isInWindow(),
-		isInDoubt:     a.isInDoubt(),
+		isInDoubt:     a.isInDoubt() || a.hasBadLastAnswer(wave),
 		hasBaselines:  a.hasMeasuredBaselines(wave, plan),
 		runningGroups: a.countRunning(),
 		mustWait:      awaitsCanaries,
@@ -384,8 +388,11 @@ func (a *advancer) soakWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (cha
 	return a.closeWave(w, plan)
 }
 
-// closeWave closes the open wave once the gates after it have passed, and moves to the next wave.
+// closeWave closes the open wave once the gates during and after it have passed, and moves to the next wave.
 func (a *advancer) closeWave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (changed bool) {
+	if !a.passDuringGates(w, plan) {
+		return a.setWavePhase(w, WaveChecking)
+	}
 	if passed, gatesChanged := a.passGates(w, plan.After, afterWave); !passed {
 		return gatesChanged
 	}
@@ -448,7 +455,7 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 // if the wave has not reached that gate.
 func gateStateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.RolloutGate {
 	for _, g := range w.Gates {
-		if g.After == after && int(g.Index) == index {
+		if !g.During && g.After == after && int(g.Index) == index {
 			return g
 		}
 	}
@@ -458,7 +465,7 @@ func gateStateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.Rol
 // gateReason describes why a gate has failed. g is the state of the gate.
 func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text {
 	c := gate.GetCheck()
-	if Conditional(c) {
+	if Conditional(c) || g.During {
 		return conditionReason(c, g)
 	}
 	if c != nil {

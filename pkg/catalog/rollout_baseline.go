@@ -51,7 +51,10 @@ func gateOfPlan(r *catalogv1.Rollout, wave int, g *catalogv1.RolloutGate) *catal
 // the wave has no such gate.
 func gateOfWave(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
 	gates := plan.GetBefore()
-	if g.GetAfter() {
+	switch {
+	case g.GetDuring():
+		gates = plan.GetDuring()
+	case g.GetAfter():
 		gates = plan.GetAfter()
 	}
 	if int(g.GetIndex()) >= len(gates) {
@@ -92,7 +95,7 @@ func (a *advancer) hasMeasuredBaselines(w *catalogv1.RolloutWave, plan *catalogv
 
 // isMeasuringBaselines reports whether an open wave is still at the gates that precede its release: the first
 // gate that measures a baseline, or a later gate in plan.Before. It is false once the wave has reached a gate
-// in plan.After.
+// in plan.During or plan.After.
 func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	isAtGate := w.Phase == WaveChecking || w.Phase == WaveAwaitingApproval
 	hasBaselineGate := a.firstBaselineGate(plan) < len(plan.Before)
@@ -100,8 +103,8 @@ func (a *advancer) isMeasuringBaselines(w *catalogv1.RolloutWave, plan *catalogv
 		return false
 	}
 
-	isAfterWave := func(g *catalogv1.RolloutGate) bool { return g.GetAfter() }
-	return !slices.ContainsFunc(w.Gates, isAfterWave)
+	followsRelease := func(g *catalogv1.RolloutGate) bool { return g.GetDuring() || g.GetAfter() }
+	return !slices.ContainsFunc(w.Gates, followsRelease)
 }
 
 // forgetBaselines drops the baselines of the open wave, so that they are measured again when its window opens.

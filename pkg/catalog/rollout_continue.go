@@ -77,12 +77,14 @@ func (a *advancer) ignoreBlocker(steer *catalogv1.SteerRollout, actor string) *R
 	return nil
 }
 
-// unpassedCheck returns the state of the check that a wave waits for, or that has failed. It returns nil if
-// there is none.
+// unpassedCheck returns the state of a wave's check that has failed, or else of the first one that the wave waits
+// for. It returns nil if there is none.
 func unpassedCheck(w *catalogv1.RolloutWave, plan *catalogv1.Wave) *catalogv1.RolloutGate {
-	for _, g := range w.Gates {
-		if g.Result != GatePassed && gateOfWave(plan, g).GetCheck() != nil {
-			return g
+	for _, result := range []string{GateFailed, GateWaiting} {
+		for _, g := range w.Gates {
+			if g.Result == result && gateOfWave(plan, g).GetCheck() != nil {
+				return g
+			}
 		}
 	}
 	return nil

@@ -62,6 +62,18 @@ func (e *edit) countAnswer(
 		return // The next attempt may get an answer.
 	}
 
+	e.storeAnswer(gate, answer)
+	switch {
+	case gate.Bad > check.FailureLimit:
+		gate.Result = GateFailed
+	case gate.Good+gate.Bad >= max(1, check.Count):
+		gate.Result = GatePassed
+		e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, gate.Detail))
+	}
+}
+
+// storeAnswer adds a copy of an answer to the state of a gate, and counts its verdict.
+func (e *edit) storeAnswer(gate *catalogv1.RolloutGate, answer *catalogv1.GateAnswer) {
 	answer = proto.CloneOf(answer)
 	answer.At = e.now()
 	gate.Answers = trimAnswers(append(gate.Answers, answer))
@@ -70,14 +82,6 @@ func (e *edit) countAnswer(
 		gate.Good++
 	case AnswerBad:
 		gate.Bad++
-	}
-
-	switch {
-	case gate.Bad > check.FailureLimit:
-		gate.Result = GateFailed
-	case gate.Good+gate.Bad >= max(1, check.Count):
-		gate.Result = GatePassed
-		e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, gate.Detail))
 	}
 }
 
@@ -96,12 +100,15 @@ func trimAnswers(list []*catalogv1.GateAnswer) []*catalogv1.GateAnswer {
 	return list
 }
 
-// conditionReason describes why a check with conditions failed.
+// conditionReason describes why a check with conditions, or a check during a wave, has failed.
 func conditionReason(c *catalogv1.Check, g *catalogv1.RolloutGate) *storedtext.Text {
 	detail := storedtext.Quote(g.Detail)
 	timeout := c.Timeout.AsDuration()
 	if g.Bad > c.FailureLimit {
 		return storedtext.New("check-failed", "check %s failed: %s", c.Url, detail)
+	}
+	if g.During {
+		return storedtext.New("check-no-data", "check %s: no data for %s: %s", c.Url, timeout, detail)
 	}
 	if c.Baseline == BaselineMeasure {
 		return storedtext.New("check-no-baseline", "check %s: no baseline within %s: %s", c.Url, timeout, detail)
@@ -113,7 +120,7 @@ func conditionReason(c *catalogv1.Check, g *catalogv1.RolloutGate) *storedtext.T
 func validateConditional(p *catalogv1.Plan) *Refusal {
 	n := 0
 	for _, w := range p.Waves {
-		for _, g := range slices.Concat(w.Before, w.After) {
+		for _, g := range slices.Concat(w.Before, w.During, w.After) {
 			if Conditional(g.GetCheck()) {
 				n++
 			}

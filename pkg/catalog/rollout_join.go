@@ -101,6 +101,9 @@ func (currentRules) releaseToLateGroups(a *advancer) {
 	if !Ended(a.rollout) && a.isInDoubt() {
 		return
 	}
+	if int(a.rollout.Wave) < len(a.rollout.Waves) && a.hasBadLastAnswer(a.rollout.Waves[a.rollout.Wave]) {
+		return
+	}
 
 	for _, g := range a.rollout.Groups {
 		if !awaitsRelease(g) || !a.hasFinishedReleasing(g.Wave) {

@@ -218,6 +218,8 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, attempt *catalogv1.ObservedChec
 		return
 	}
 
+	e.observeDuringGates(r, attempt, elapsed)
+
 	w := r.Waves[r.Wave]
 	plan := r.Plan.Waves[r.Wave]
 	switch w.Phase {
@@ -227,7 +229,7 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, attempt *catalogv1.ObservedChec
 		}
 	case WaveChecking:
 		for _, g := range w.Gates {
-			if check := gateOfWave(plan, g).GetCheck(); check != nil && g.Result == GateWaiting {
+			if check := gateOfWave(plan, g).GetCheck(); check != nil && g.Result == GateWaiting && !g.During {
 				e.tryCheck(r, g, check, attempt, elapsed)
 			}
 		}
@@ -241,11 +243,8 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 	gate.Waited = addElapsed(gate.Waited, elapsed)
 
 	isForThisGate := attempt != nil && attempt.Wave == r.Wave && attempt.After == gate.After && attempt.Index == gate.Index
-	if isForThisGate {
-		gate.Attempts++
-		gate.Detail = attempt.Detail
-		gate.At = e.now()
-		gate.Took = durationpb.New(attempt.Took.AsDuration())
+	if isForThisGate && !attempt.During {
+		e.noteAttempt(gate, attempt)
 		switch {
 		case Conditional(e.rules.conditionsOf(check)):
 			e.countAnswer(r, gate, check, attempt.Answer)
@@ -262,6 +261,14 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 		gate.Result = GateFailed
 		gate.At = e.now()
 	}
+}
+
+// noteAttempt records an attempt of a check in the state of its gate.
+func (e *edit) noteAttempt(gate *catalogv1.RolloutGate, attempt *catalogv1.ObservedCheck) {
+	gate.Attempts++
+	gate.Detail = attempt.Detail
+	gate.At = e.now()
+	gate.Took = durationpb.New(attempt.Took.AsDuration())
 }
 
 // observeGroups applies the observations of all groups, and reports whether the phase of any group has

@@ -17,11 +17,11 @@ import (
 //
 //	NAME policy [NAME:DELIVERY:PATTERN[:MAX_FREEZE]]…
 //	NAME start ID REF=TARGET… WAVE(GROUP,…[;OPTION]…)… [all] [supersede] [others=WORD] [signed=WORD]
-//	     OPTION is max=N, fail=N, onfail=WORD, offline=WORD, soak=D, deadline=D, before=GATE,…, after=GATE,…, window,
+//	     OPTION is max=N, fail=N, onfail=WORD, offline=WORD, soak=D, deadline=D, before=GATE,…, during=check, after=GATE,…, window,
 //	     canary or healthy;
 //	     GATE is approval, check, baseline or compare
 //	NAME steer ID VERB [GROUP] [past=WORD] [reason=WORD]
-//	NAME observe ID [GROUP=STATE[:REASON][@SITE+SITE][~HEALTH]]… [elapsed=D] [check=passed|good|failed:DETAIL] [window] [seen=N]
+//	NAME observe ID [GROUP=STATE[:REASON][@SITE+SITE][~HEALTH]]… [elapsed=D] [check=passed|good|bad|failed:DETAIL] [window] [seen=N]
 //	     [joined=GROUP/WAVE]…                                           the state "partly" is offline at some sites only
 //	NAME views REF GROUP…                                               what groups should have
 //	NAME wait D                                                         time passes
@@ -201,6 +201,11 @@ func parseWave(t testing.TB, name, rest string) *catalogv1.Wave {
 			w.Soak = duration(t, v)
 		case "deadline":
 			w.Deadline = duration(t, v)
+		case "during":
+			w.During = gates(v)
+			for _, g := range w.During {
+				g.GetCheck().FailureLimit = 1
+			}
 		case "before":
 			w.Before = gates(v)
 		case "after":
@@ -232,12 +237,13 @@ func (s *stage) observe(t *testing.T, r *catalogv1.Rollout, words []string) *cat
 		case "check":
 			o.Check = &catalogv1.ObservedCheck{Wave: r.GetWave(), Passed: state == "passed", Detail: reason,
 				Took: durationpb.New(time.Second)}
-			if state == "good" {
-				o.Check.Answer = &catalogv1.GateAnswer{Value: reason, Verdict: catalog.AnswerGood}
+			if state == catalog.AnswerGood || state == catalog.AnswerBad {
+				o.Check.Answer = &catalogv1.GateAnswer{Value: reason, Verdict: state}
 			}
 			for _, g := range r.GetWaves()[r.GetWave()].Gates {
 				if g.Result == catalog.GateWaiting {
 					o.Check.After, o.Check.Index = g.After, g.Index
+					o.Check.During = g.During
 				}
 			}
 		default:

@@ -69,6 +69,9 @@ func (m *Machine) startRollout(start *catalogv1.StartRollout, actor string) ([]R
 	if err := m.refuseAwaitHealthy(given.Plan); err != nil {
 		return nil, err
 	}
+	if err := m.refuseDuringGates(given.Plan); err != nil {
+		return nil, err
+	}
 	if m.rollout(given.Id) != nil {
 		return nil, refuse(ErrUnchanged, "rollout %s was started already", given.Id)
 	}

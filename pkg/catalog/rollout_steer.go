@@ -283,6 +283,7 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 	// The wave is incomplete again, and must repeat its soak afterwards.
 	if w := a.rollout.Waves[group.Wave]; w.Phase != WaveRunning {
 		a.setWavePhase(w, WaveRunning)
+		reopenDuringGates(w)
 	}
 	return nil
 }

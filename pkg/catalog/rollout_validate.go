@@ -199,7 +199,10 @@ func validateWave(wave *catalogv1.Wave) *Refusal {
 		return err
 	}
 
-	for _, gates := range [][]*catalogv1.Gate{wave.Before, wave.After} {
+	if slices.ContainsFunc(wave.During, isApproval) {
+		return refuse(ErrInvalid, "%s: an approval during the wave: put it before or after the wave", where)
+	}
+	for _, gates := range [][]*catalogv1.Gate{wave.Before, wave.During, wave.After} {
 		if len(gates) > maxGates {
 			return refuse(ErrInvalid, "%s: %d gates, at most %d before and %d after", where, len(gates),
 				maxGates, maxGates)
@@ -346,7 +349,7 @@ func validateRolloutDetails(where string, rollout *catalogv1.Rollout) *Refusal {
 
 // validateRolloutWave checks the state of a wave against its plan.
 func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalogv1.Wave) *Refusal {
-	matchesPlan := wave.GetName() == plan.Name && len(wave.Gates) <= len(plan.Before)+len(plan.After)
+	matchesPlan := wave.GetName() == plan.Name && len(wave.Gates) <= len(plan.Before)+len(plan.During)+len(plan.After)
 	if !matchesPlan || !slices.Contains(wavePhases, wave.Phase) {
 		return refuse(ErrInvalid, "%s: wave %s, phase %s, %d gates", where, quote(wave.GetName()),
 			quote(wave.GetPhase()), len(wave.GetGates()))
@@ -381,7 +384,10 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 // validateRolloutGate checks the state of a gate against the plan of its wave.
 func validateRolloutGate(where string, gate *catalogv1.RolloutGate, plan *catalogv1.Wave) *Refusal {
 	plannedGates := plan.Before
-	if gate.GetAfter() {
+	switch {
+	case gate.GetDuring():
+		plannedGates = plan.During
+	case gate.GetAfter():
 		plannedGates = plan.After
 	}
 	if int(gate.GetIndex()) >= len(plannedGates) || !slices.Contains(gateResults, gate.Result) {

@@ -91,6 +91,14 @@ func (v value) prometheusCheck() *catalogv1.Check {
 		return nil
 	}
 
+	c := o.readPrometheus()
+	o.readCounts(c)
+	o.readTiming(c)
+	return c
+}
+
+// readPrometheus reads the address, the query and the conditions of a gate of the kind prometheus.
+func (o object) readPrometheus() *catalogv1.Check {
 	c := &catalogv1.Check{}
 	if u, found := o.require("url", "write the address of the Prometheus server, such as http://prometheus:9090"); found {
 		c.Url = u.address()
@@ -100,8 +108,6 @@ func (v value) prometheusCheck() *catalogv1.Check {
 	}
 
 	o.readConditions(c, "result[0] < 0.01", func(text string) error { return checkQueryCondition(text, c.Query) })
-	o.readCounts(c)
-	o.readTiming(c)
 	return c
 }
 

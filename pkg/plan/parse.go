@@ -188,8 +188,9 @@ func (w *Wave) read(v value) {
 	w.readSelection(o)
 
 	if g, found := o.get("gates"); found {
-		if gates, isObject := g.object("before", "after"); isObject {
+		if gates, isObject := g.object("before", "during", "after"); isObject {
 			w.Before = gates.gates("before")
+			w.During = gates.duringGates()
 			w.After = gates.gates("after")
 		}
 	}

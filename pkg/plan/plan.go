@@ -114,6 +114,8 @@ type Wave struct {
 	Soak time.Duration
 	// Before and After are the gates that the rollout must pass before and after the wave.
 	Before, After []*catalogv1.Gate
+	// During are the checks that are repeated while the wave runs and soaks.
+	During []*catalogv1.Gate
 	// Window has the hours in which the wave may move tags. If it is nil, the wave may move them at any time.
 	Window *catalogv1.Window
 	// OnFailure is the reaction to too many failed groups: "pause", "abort" or "rollback".

@@ -139,6 +139,7 @@ func (r *resolver) resolveWave(i int) *catalogv1.Wave {
 		MaxFailures:   w.MaxFailures.Up(len(groups)),
 		Soak:          durationpb.New(w.Soak),
 		Before:        w.Before,
+		During:        w.During,
 		After:         w.After,
 		Window:        w.Window,
 		OnFailure:     w.OnFailure,
@@ -323,7 +324,7 @@ func (r *resolver) warnOfMistakes(i int, out *catalogv1.Wave) {
 		r.warn(w, w.place.child("deadline"), "is 0, so the wave waits for offline groups indefinitely")
 	}
 
-	if i+1 < len(r.plan.Waves) && w.Soak == 0 && len(w.After) == 0 {
+	if i+1 < len(r.plan.Waves) && w.Soak == 0 && len(w.During) == 0 && len(w.After) == 0 {
 		if next := r.plan.Waves[i+1]; len(next.Before) == 0 && next.Window == nil {
 			r.warn(w, w.place.child("soak"), "is 0 and there is no gate, so wave %s starts as soon as this one is complete",
 				next.Name)

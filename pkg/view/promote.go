@@ -317,6 +317,11 @@ func (w RolloutWave) settingsText(zone string, now *time.Time) string {
 	} else if w.NeedsCanary {
 		parts = append(parts, "waits until a group has tested the release")
 	}
+	for _, g := range w.Gates {
+		if g.When == "during" {
+			parts = append(parts, "repeats "+g.title())
+		}
+	}
 	if w.DeadlineSeconds > 0 {
 		parts = append(parts, "deadline "+durationText(durationOf(w.DeadlineSeconds)))
 	}

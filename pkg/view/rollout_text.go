@@ -395,6 +395,7 @@ func (r Rollout) waveNotes(wave RolloutWave) (notes []string) {
 	if !r.hasWaveEnded(wave) {
 		notes = append(notes, r.windowAndSoakNotes(wave)...)
 	}
+	notes = append(notes, r.gateNotes(wave, "during")...)
 	return append(notes, r.gateNotes(wave, "after")...)
 }
 
@@ -407,7 +408,7 @@ func (r Rollout) hasWaveEnded(wave RolloutWave) bool {
 	return r.Over()
 }
 
-// gateNotes returns a note for each gate on one side of a wave. when is "before" or "after".
+// gateNotes returns a note for each gate before, during or after a wave, as chosen by when.
 func (r Rollout) gateNotes(wave RolloutWave, when string) (notes []string) {
 	for _, g := range wave.Gates {
 		if g.When != when {
@@ -523,7 +524,13 @@ func (g RolloutGate) text() string {
 // checkProgressText describes an automatic check that has begun: its result, its attempts, the last response, and
 // the time until it gives up.
 func (g RolloutGate) checkProgressText() string {
+	// A check during the wave is repeated until the wave ends. Its timeout runs only while it gets no answers.
+	isRepeating := g.When == "during" && g.Result == catalog.GateWaiting
+
 	text := g.Result
+	if isRepeating {
+		text = "running"
+	}
 	if g.Attempts > 0 {
 		text += ", called " + Times(g.Attempts)
 	}
@@ -539,7 +546,7 @@ func (g RolloutGate) checkProgressText() string {
 	}
 
 	secondsLeft := g.TimeoutSeconds - g.WaitedSeconds
-	if g.Result == "waiting" && secondsLeft > 0 {
+	if g.Result == "waiting" && secondsLeft > 0 && !isRepeating {
 		text += ", " + durationText(durationOf(secondsLeft)) + " left"
 	}
 	return text

@@ -84,7 +84,7 @@ type RolloutGroup struct {
 
 // RolloutGate is an approval or an automatic check before or after a wave.
 type RolloutGate struct {
-	// When is "before" or "after".
+	// When is "before", "during" or "after".
 	When string `json:"when"`
 	// Kind is "approval", "check" or "baseline". A baseline gate records the answer of a URL before the
 	// release, so that later checks can compare their answers with it.
@@ -151,35 +151,41 @@ func waveOf(rollout *catalogv1.Rollout, index int, wave *catalogv1.RolloutWave, 
 	}
 	doc.WindowNext = windowNext(plannedWave.GetWindow(), rollout.GetPlan().GetTimezone(), asOf)
 
-	gatesBefore := gatesOf(rollout, wave, plannedWave.GetBefore(), false /* isAfterWave */)
-	gatesAfter := gatesOf(rollout, wave, plannedWave.GetAfter(), true /* isAfterWave */)
-	doc.Gates = append(gatesBefore, gatesAfter...)
+	doc.Gates = gatesOf(rollout, wave, plannedWave.GetBefore(), "before")
+	doc.Gates = append(doc.Gates, gatesOf(rollout, wave, plannedWave.GetDuring(), "during")...)
+	doc.Gates = append(doc.Gates, gatesOf(rollout, wave, plannedWave.GetAfter(), "after")...)
 	return doc
 }
 
-// gatesOf combines the gates that the plan has before or after a wave with their results. It never returns
-// nil.
+// gatesOf combines the gates that the plan has before, during or after a wave with their results. It never
+// returns nil.
 func gatesOf(
-	rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plannedGates []*catalogv1.Gate, isAfterWave bool,
+	rollout *catalogv1.Rollout, wave *catalogv1.RolloutWave, plannedGates []*catalogv1.Gate, when string,
 ) []RolloutGate {
-	when := "before"
-	if isAfterWave {
-		when = "after"
-	}
-
 	gates := []RolloutGate{}
 	for i, planned := range plannedGates {
 		gate := pendingGateOf(rollout, planned, when)
 
 		// The wave has results only for the gates that the rollout has reached.
 		for _, result := range wave.GetGates() {
-			if result.GetAfter() == isAfterWave && int(result.GetIndex()) == i {
+			if whenOf(result) == when && int(result.GetIndex()) == i {
 				gate.setResult(planned, result)
 			}
 		}
 		gates = append(gates, gate)
 	}
 	return gates
+}
+
+// whenOf returns the value of RolloutGate.When for the state of a gate.
+func whenOf(result *catalogv1.RolloutGate) string {
+	switch {
+	case result.GetDuring():
+		return "during"
+	case result.GetAfter():
+		return "after"
+	}
+	return "before"
 }
 
 // pendingGateOf converts a gate of the plan, as it is before the rollout reaches it.
@@ -259,7 +265,7 @@ func hasTriedBaseline(rollout *catalogv1.Rollout, url string) bool {
 // the plan has that gate as a check before the wave.
 func plannedCheckBefore(rollout *catalogv1.Rollout, waveIndex int, result *catalogv1.RolloutGate) *catalogv1.Check {
 	plannedWaves := rollout.GetPlan().GetWaves()
-	if result.GetAfter() || waveIndex >= len(plannedWaves) {
+	if whenOf(result) != "before" || waveIndex >= len(plannedWaves) {
 		return nil
 	}
 

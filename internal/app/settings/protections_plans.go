@@ -148,6 +148,7 @@ func waveOf(p *plan.Plan, path string, values *catalogv1.GroupValues) int {
 // zone.
 func waveLosses(oldWave, newWave plan.Wave, sameZone bool) []string {
 	lost := gateLosses(oldWave.Before, newWave.Before, "before it starts")
+	lost = append(lost, gateLosses(oldWave.During, newWave.During, "while it runs")...)
 	lost = append(lost, gateLosses(oldWave.After, newWave.After, "at its end")...)
 
 	// A window lists the times at which the wave may start. One that only loses entries is stricter, and is not

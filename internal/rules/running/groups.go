@@ -8,10 +8,11 @@ import (
 
 // These values are copies of constants in package catalog, like those in soak.go.
 const (
-	phaseOffline = "offline"
-	phaseFailed  = "failed"
-	phasePaused  = "paused"
-	pastFailures = "failures"
+	phaseOffline  = "offline"
+	phaseFailed   = "failed"
+	phasePaused   = "paused"
+	phaseChecking = "checking"
+	pastFailures  = "failures"
 )
 
 // IsDeferred reports whether a group's wave has continued without giving it the release, because the group was
@@ -53,4 +54,32 @@ func FailsOnResume(r *catalogv1.Rollout) (wave *catalogv1.Wave, failed []string)
 		}
 	}
 	return nil, nil
+}
+
+// ServingGroups returns the groups of the current wave that serve the release, and are not known to be silent. If the
+// wave awaits health, the release must also be healthy there.
+func ServingGroups(r *catalogv1.Rollout) (groups []*catalogv1.RolloutGroup) {
+	for _, g := range r.GetGroups() {
+		isDone := g.GetPhase() == phaseSucceeded || g.GetPhase() == phaseOffline
+		if g.GetWave() != r.GetWave() || !isDone || len(g.GetReceipts()) == 0 {
+			continue
+		}
+
+		isSilent := g.GetObstacle() == catalogv1.Obstacle_OBSTACLE_SILENCE
+		lacksHealth := AwaitsHealth(r, g) && g.GetRunning().GetState() != Healthy
+		if !isSilent && !lacksHealth {
+			groups = append(groups, g)
+		}
+	}
+	return groups
+}
+
+// RunsDuringGates reports whether the checks during the current wave are repeated now. They rest while no group serves
+// the release, because a sleeping canary has no data, and that must not fail it. After the soak they always run, since
+// the wave needs their last answers.
+func RunsDuringGates(r *catalogv1.Rollout) bool {
+	if int(r.GetWave()) >= len(r.GetWaves()) {
+		return false
+	}
+	return r.GetWaves()[r.GetWave()].GetPhase() == phaseChecking || len(ServingGroups(r)) > 0
 }

@@ -148,6 +148,7 @@ export const translations = {
   "chat-workloads": ["{0} 的工作负载：{1}"],
   "check-failed": ["检查 {0} 失败：{1}", "check %s failed: %s"],
   "check-no-answer": ["检查 {0}：{1} 内未返回 2xx：{2}", "check %s: no answer of 2xx within %s: %s"],
+  "check-no-data": ["检查 {0}：{1} 内没有数据：{2}"],
   "check-no-baseline": ["检查 {0}：{1} 内没有测得基线：{2}", "check %s: no baseline within %s: %s"],
   "check-not-passed": ["检查 {0}：{1} 内未通过：{2}", "check %s: not passed within %s: %s"],
   "check-passed": ["检查 {0} 已通过：{1}", "check %s passed: %s"],

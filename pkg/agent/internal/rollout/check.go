@@ -16,6 +16,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/placeholder"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -86,74 +88,118 @@ func newMeasureClient(e *env.Env, allowed []string, logins ...config.CheckLogin)
 type gateKey struct {
 	rollout string
 	wave    uint32
-	// after is true for a gate after the wave, and false for one before it.
-	after bool
-	index uint32
+	// during and after are true for a gate during or after the wave. Both are false for one before it.
+	during, after bool
+	index         uint32
 }
 
-// dueCheck returns the check that a rollout waits for, with the key and the state of its gate. It returns zero
-// values if the rollout waits for no check.
-func dueCheck(r *catalogv1.Rollout) (gateKey, *catalogv1.RolloutGate, *catalogv1.Check) {
+// dueCheck is a check that a rollout waits for or repeats, with the key and the state of its gate.
+type dueCheck struct {
+	key   gateKey
+	gate  *catalogv1.RolloutGate
+	check *catalogv1.Check
+}
+
+// dueChecks returns the checks that a rollout needs now: the one that it waits for before or after a wave, or those
+// that are repeated during the wave.
+func dueChecks(r *catalogv1.Rollout) (due []dueCheck) {
 	isHalted := r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack
 	if isHalted || catalog.Ended(r) || int(r.GetWave()) >= len(r.GetWaves()) {
-		return gateKey{}, nil, nil
+		return nil
 	}
 
 	wave := r.GetWaves()[r.GetWave()]
 	plan := r.GetPlan().GetWaves()[r.GetWave()]
-	if wave.GetPhase() != catalog.WaveChecking {
-		return gateKey{}, nil, nil
-	}
-
 	for _, gate := range wave.GetGates() {
-		check := plannedGate(plan, gate).GetCheck()
-		if check != nil && gate.GetResult() == catalog.GateWaiting {
-			key := gateKey{rollout: r.GetId(), wave: r.GetWave(), after: gate.GetAfter(), index: gate.GetIndex()}
-			return key, gate, check
+		isActive := wave.GetPhase() == catalog.WaveChecking
+		if gate.GetDuring() {
+			isActive = running.RunsDuringGates(r)
 		}
+
+		check := plannedGate(plan, gate).GetCheck()
+		if !isActive || check == nil || gate.GetResult() != catalog.GateWaiting {
+			continue
+		}
+		key := gateKey{
+			rollout: r.GetId(),
+			wave:    r.GetWave(),
+			during:  gate.GetDuring(),
+			after:   gate.GetAfter(),
+			index:   gate.GetIndex(),
+		}
+		due = append(due, dueCheck{key: key, gate: gate, check: check})
 	}
-	return gateKey{}, nil, nil
+	return due
 }
 
 // plannedGate returns the definition of a gate in the plan of its wave.
 func plannedGate(wave *catalogv1.Wave, gate *catalogv1.RolloutGate) *catalogv1.Gate {
-	if gate.GetAfter() {
+	switch {
+	case gate.GetDuring():
+		return wave.GetDuring()[gate.GetIndex()]
+	case gate.GetAfter():
 		return wave.GetAfter()[gate.GetIndex()]
 	}
 	return wave.GetBefore()[gate.GetIndex()]
 }
 
-// startDueCheck starts the next attempt of the check that a rollout waits for, if that attempt is due. It
-// cancels a running attempt for another gate. The attempt runs in the background, and sends its result to
-// c.checkResults.
-func (c *Controller) startDueCheck(ctx context.Context, p *progress, now time.Time, r *catalogv1.Rollout) {
-	key, gate, check := dueCheck(r)
-	if key != p.gate {
-		p.stopCheck()
-		p.gate = key
-		p.nextAttemptAt = firstAttemptTime(now, gate, check)
+// scheduleChecks updates the times of the next attempts for the checks that are due, and returns the check whose
+// attempt comes first. It cancels a running attempt for any other gate. due may be empty, and found is then false.
+func (p *progress) scheduleChecks(due []dueCheck, now time.Time) (next dueCheck, found bool) {
+	times := map[gateKey]time.Time{}
+	for _, d := range due {
+		at, isKnown := p.nextAttemptAt[d.key]
+		if !isKnown {
+			at = firstAttemptTime(now, d.gate, d.check)
+		}
+		times[d.key] = at
+
+		if !found || at.Before(times[next.key]) {
+			next = d
+			found = true
+		}
 	}
+
+	p.nextAttemptAt = times
+	if _, isDue := times[p.gate]; !isDue {
+		p.stopCheck()
+	}
+	return next, found
+}
+
+// startDueCheck starts the next attempt of one of a rollout's checks, if its time has come. The attempt runs in the
+// background, and sends its result to c.checkResults.
+func (c *Controller) startDueCheck(ctx context.Context, p *progress, o *observer, r *catalogv1.Rollout) {
+	now := o.monotonic
+	next, found := p.scheduleChecks(dueChecks(r), now)
 
 	// Only one attempt runs at a time, and its result must be proposed before the next one starts.
 	isBusy := p.cancelAttempt != nil || p.result != nil
-	if check == nil || isBusy || now.Before(p.nextAttemptAt) {
+	if !found || isBusy || now.Before(p.nextAttemptAt[next.key]) {
 		return
 	}
 
-	p.nextAttemptAt = now.Add(check.GetInterval().AsDuration())
-	timeout := p.attemptTimeout(now, gate, check)
+	var values placeholder.Values
+	if next.key.during {
+		values = c.placeholderValues(o.snap, r)
+	}
+
+	p.gate = next.key
+	p.nextAttemptAt[next.key] = now.Add(next.check.GetInterval().AsDuration())
+	timeout := p.attemptTimeout(now, next.gate, next.check)
 	p.attempt++
 	attempt := p.attempt
 	attemptCtx, cancel := context.WithCancel(ctx)
 	p.cancelAttempt = cancel
 	c.background.Go(func() {
 		defer cancel()
-		out := c.runCheck(attemptCtx, r, key, check, timeout)
+		out := c.runCheck(attemptCtx, r, next, values, timeout)
+		needsAnswer := catalog.Conditional(next.check) || next.key.during
 		result := checkResult{
-			rollout:    key.rollout,
+			rollout:    next.key.rollout,
 			attempt:    attempt,
 			check:      out,
-			unanswered: catalog.Conditional(check) && out.Answer == nil,
+			unanswered: needsAnswer && out.Answer == nil,
 		}
 		select {
 		case c.checkResults <- result:
@@ -191,17 +237,31 @@ func (p *progress) stopCheck() {
 	p.result = nil
 }
 
-// runCheck makes one attempt of a check.
+// runCheck makes one attempt of a check. values are for the placeholders of a check during a wave.
 func (c *Controller) runCheck(
-	ctx context.Context, r *catalogv1.Rollout, key gateKey, check *catalogv1.Check, timeout time.Duration,
+	ctx context.Context, r *catalogv1.Rollout, due dueCheck, values placeholder.Values, timeout time.Duration,
 ) *catalogv1.ObservedCheck {
-	out := &catalogv1.ObservedCheck{Wave: key.wave, After: key.after, Index: key.index}
+	key := due.key
+	out := &catalogv1.ObservedCheck{Wave: key.wave, During: key.during, After: key.after, Index: key.index}
+
+	check := due.check
+	if key.during {
+		var err error
+		check, err = fillPlaceholders(check, values)
+		if err != nil {
+			out.Detail = oneLine(err.Error())
+			return out
+		}
+	}
+
 	begin := time.Now()
 	switch {
 	case check.GetBaseline() == catalog.BaselineMeasure:
 		out.Answer, out.Detail = measureBaseline(ctx, c.MeasureClient, r.GetPlan(), check, timeout)
 	case catalog.Conditional(check):
 		out.Answer, out.Detail = measure(ctx, c.MeasureClient, r, check, timeout)
+	case key.during:
+		out.Answer, out.Detail = measureStatus(ctx, c.Client, check.GetUrl(), timeout)
 	default:
 		out.Passed, out.Detail = checkStatus(ctx, c.Client, check.GetUrl(), timeout)
 	}
@@ -212,18 +272,30 @@ func (c *Controller) runCheck(
 // checkStatus makes one attempt of a check without conditions, which passes if the HTTP status is 2xx. detail
 // is the status or the error.
 func checkStatus(ctx context.Context, client *http.Client, url string, timeout time.Duration) (passed bool, detail string) {
+	answer, detail := measureStatus(ctx, client, url, timeout)
+	return answer.GetVerdict() == catalog.AnswerGood, detail
+}
+
+// measureStatus requests an address, and returns a good answer for a 2xx status, and a bad one for any other. answer is
+// nil if the request has failed, since a broken link says nothing about the release. detail is the status or the error.
+func measureStatus(
+	ctx context.Context, client *http.Client, url string, timeout time.Duration,
+) (answer *catalogv1.GateAnswer, detail string) {
 	err := httpGet(ctx, client, url, timeout, func(resp *http.Response) error {
-		passed = resp.StatusCode >= 200 && resp.StatusCode < 300
-		detail = fmt.Sprintf("status %d", resp.StatusCode)
-		if passed && isRedirectedElsewhere(resp) && isWebPage(resp) {
+		answer = &catalogv1.GateAnswer{Value: fmt.Sprintf("status %d", resp.StatusCode), Verdict: catalog.AnswerBad}
+		if resp.StatusCode < 200 || resp.StatusCode >= 300 {
+			return nil
+		}
+		if isRedirectedElsewhere(resp) && isWebPage(resp) {
 			return checkError("redirected to a web page, probably a login: set rollouts.logins, or check the final address")
 		}
+		answer.Verdict = catalog.AnswerGood
 		return nil
 	})
 	if err != nil {
-		return false, err.Error()
+		return nil, err.Error()
 	}
-	return passed, detail
+	return answer, answer.Value
 }
 
 // isRedirectedElsewhere reports whether a response comes from another host or path than the one first

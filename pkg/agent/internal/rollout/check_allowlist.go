@@ -56,7 +56,7 @@ func (t *allowedTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 func AllowedChecks(allowed []string, level uint32, p *catalogv1.Plan) error {
 	var refused []string
 	for _, wave := range p.GetWaves() {
-		for _, gate := range slices.Concat(wave.GetBefore(), wave.GetAfter()) {
+		for _, gate := range slices.Concat(wave.GetBefore(), wave.GetDuring(), wave.GetAfter()) {
 			check := gate.GetCheck()
 			if catalog.Conditional(check) && level < feature.GateConditions {
 				return errors.New("the plan has gates with conditions, which older versions don't know; " +

@@ -16,6 +16,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/placeholder"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -44,7 +45,7 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 
 	for _, t := range checksToTry(p) {
 		tries.Go(func() error {
-			if err := tryCheck(ctx, client, t.check); err != nil {
+			if err := t.try(ctx, client); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				warnings = append(warnings,
@@ -63,12 +64,30 @@ func TryChecks(ctx context.Context, e *env.Env, c config.Rollouts, p *catalogv1.
 type checkToTry struct {
 	wave  string
 	check *catalogv1.Check
+	// isDuring is true for a check that is repeated during the wave.
+	isDuring bool
+}
+
+// try returns an error if the check can't be evaluated now. A query with placeholders has no data before the release,
+// so it only has to be answered.
+func (t checkToTry) try(ctx context.Context, client *http.Client) error {
+	if !t.isDuring || !placeholder.In(t.check.GetUrl()+t.check.GetQuery()) {
+		return tryCheck(ctx, client, t.check)
+	}
+
+	filled, err := fillPlaceholders(t.check, placeholder.Example)
+	if err != nil {
+		return err
+	}
+	atPresent := time.Time{}
+	_, _, err = fetchValue(ctx, client, filled, atPresent, tryTimeout)
+	return err
 }
 
 // checksToTry returns the checks of a plan that have conditions, each once.
 func checksToTry(p *catalogv1.Plan) (list []checkToTry) {
 	for _, w := range p.GetWaves() {
-		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
+		for _, g := range slices.Concat(w.GetBefore(), w.GetDuring(), w.GetAfter()) {
 			check := g.GetCheck()
 			// A check that only stores a baseline (the answer from before the release) is skipped, since the
 			// checks that compare with it fetch the same address.
@@ -77,7 +96,7 @@ func checksToTry(p *catalogv1.Plan) (list []checkToTry) {
 			}
 			isDuplicate := slices.ContainsFunc(list, func(t checkToTry) bool { return proto.Equal(t.check, check) })
 			if !isDuplicate {
-				list = append(list, checkToTry{wave: w.GetName(), check: check})
+				list = append(list, checkToTry{wave: w.GetName(), check: check, isDuring: slices.Contains(w.GetDuring(), g)})
 			}
 		}
 	}

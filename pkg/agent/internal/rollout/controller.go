@@ -102,10 +102,10 @@ type progress struct {
 	// lastFull describes the last observation that was proposed in full.
 	lastFull fullProposal
 
-	// gate is the gate whose check is due.
+	// nextAttemptAt has the earliest time of the next attempt for each check that is due.
+	nextAttemptAt map[gateKey]time.Time
+	// gate is the gate of the latest attempt.
 	gate gateKey
-	// nextAttemptAt is the earliest time of the check's next attempt.
-	nextAttemptAt time.Time
 	// cancelAttempt ends the running attempt. It is nil if none is running.
 	cancelAttempt context.CancelFunc
 	// attempt is the number of the latest attempt. It serves to ignore the results of canceled attempts.
@@ -129,7 +129,7 @@ type checkResult struct {
 	rollout string
 	attempt int
 	check   *catalogv1.ObservedCheck
-	// unanswered is true if a check with conditions got no answer that it could evaluate.
+	// unanswered is true if a check that needs an answer with a verdict has got none.
 	unanswered bool
 }
 
@@ -193,8 +193,8 @@ func (c *Controller) storeCheckResult(result checkResult) {
 	p.result = result.check
 
 	retryAt := time.Now().Add(measureRetryDelay)
-	if result.unanswered && retryAt.Before(p.nextAttemptAt) {
-		p.nextAttemptAt = retryAt
+	if result.unanswered && retryAt.Before(p.nextAttemptAt[p.gate]) {
+		p.nextAttemptAt[p.gate] = retryAt
 	}
 }
 
@@ -328,7 +328,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	if c.pauseIfUnauthorized(ctx, o.snap.Access(), r) {
 		return
 	}
-	c.startDueCheck(ctx, p, o.monotonic, r)
+	c.startDueCheck(ctx, p, o, r)
 
 	observation := c.buildObservation(ctx, o, p, r)
 	if c.skipShadowGroups(ctx, r, observation.GetGroups()) {

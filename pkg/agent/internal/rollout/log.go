@@ -64,7 +64,7 @@ var addressPath = regexp.MustCompile(`(https?://[^/?#\s]+)[/?#]\S*`)
 // secret.
 func withoutPaths(r *catalogv1.Rollout, text string) string {
 	for _, w := range r.GetPlan().GetWaves() {
-		for _, g := range slices.Concat(w.GetBefore(), w.GetAfter()) {
+		for _, g := range slices.Concat(w.GetBefore(), w.GetDuring(), w.GetAfter()) {
 			if u, err := url.Parse(g.GetCheck().GetUrl()); err == nil && u.Host != "" {
 				text = strings.ReplaceAll(text, g.GetCheck().GetUrl(), u.Scheme+"://"+u.Host)
 			}

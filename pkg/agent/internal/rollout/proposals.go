@@ -201,11 +201,12 @@ func proposalForElapsed(r *catalogv1.Rollout, elapsed time.Duration, isCheckRunn
 		return proposalForTimer(elapsed, timeLeft, soakStep.clamp(soak/soakParts))
 	}
 
-	_, gate, check := dueCheck(r)
-	if check == nil {
+	// The checks during a wave need no steps, since each of their attempts is proposed with the elapsed time.
+	due := dueChecks(r)
+	if len(due) == 0 || due[0].key.during {
 		return proposeNothing
 	}
-	timeLeft := check.GetTimeout().AsDuration() - gate.GetWaited().AsDuration()
+	timeLeft := due[0].check.GetTimeout().AsDuration() - due[0].gate.GetWaited().AsDuration()
 	if isCheckRunning && elapsed >= timeLeft {
 		return proposeNothing // Wait for the last attempt.
 	}

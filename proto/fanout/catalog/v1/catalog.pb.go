@@ -6361,8 +6361,12 @@ type Wave struct {
 	// soak_needs_contact means that the soak takes into account whether the groups are reachable. It is set unless
 	// the plan file sets on_offline to skip. It requires feature level 10.
 	SoakNeedsContact bool `protobuf:"varint,24,opt,name=soak_needs_contact,json=soakNeedsContact,proto3" json:"soak_needs_contact,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// during are the checks that are repeated while the wave runs and soaks. Their url and query can have placeholders.
+	// Their failure_limit counts all bad answers, their timeout limits the time without an answer, and they have no
+	// count. This field requires feature level 12.
+	During        []*Gate `protobuf:"bytes,25,rep,name=during,proto3" json:"during,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Wave) Reset() {
@@ -6505,6 +6509,13 @@ func (x *Wave) GetSoakNeedsContact() bool {
 		return x.SoakNeedsContact
 	}
 	return false
+}
+
+func (x *Wave) GetDuring() []*Gate {
+	if x != nil {
+		return x.During
+	}
+	return nil
 }
 
 // Gate is a condition that must be met before a rollout continues.
@@ -7991,7 +8002,10 @@ type RolloutGate struct {
 	// bad is the number of bad answers since then.
 	Bad uint32 `protobuf:"varint,13,opt,name=bad,proto3" json:"bad,omitempty"`
 	// skipped is the reason that a person gave to continue without this gate. It is empty if nobody skipped the gate.
-	Skipped       string `protobuf:"bytes,12,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	Skipped string `protobuf:"bytes,12,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	// during means that the gate is in Wave.during, and that waited is the time since its last answer with a verdict.
+	// It requires feature level 12.
+	During        bool `protobuf:"varint,14,opt,name=during,proto3" json:"during,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8115,6 +8129,13 @@ func (x *RolloutGate) GetSkipped() string {
 		return x.Skipped
 	}
 	return ""
+}
+
+func (x *RolloutGate) GetDuring() bool {
+	if x != nil {
+		return x.During
+	}
+	return false
 }
 
 // GateAnswer is one answer of a check.
@@ -9195,7 +9216,9 @@ type ObservedCheck struct {
 	Took *durationpb.Duration `protobuf:"bytes,6,opt,name=took,proto3" json:"took,omitempty"`
 	// answer is what a check with conditions measured. It is absent if the check got no answer. It requires feature
 	// level 3.
-	Answer        *GateAnswer `protobuf:"bytes,10,opt,name=answer,proto3" json:"answer,omitempty"`
+	Answer *GateAnswer `protobuf:"bytes,10,opt,name=answer,proto3" json:"answer,omitempty"`
+	// during means that the gate is in Wave.during. Such a check has an answer even if it has no conditions.
+	During        bool `protobuf:"varint,11,opt,name=during,proto3" json:"during,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9277,6 +9300,13 @@ func (x *ObservedCheck) GetAnswer() *GateAnswer {
 		return x.Answer
 	}
 	return nil
+}
+
+func (x *ObservedCheck) GetDuring() bool {
+	if x != nil {
+		return x.During
+	}
+	return false
 }
 
 // ArchivedRollout is an ended rollout that can no longer be rolled back. It is kept for a year. It requires feature
@@ -11159,7 +11189,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\btimezone\x18\x02 \x01(\tR\btimezone\x12-\n" +
 	"\x05waves\x18\x03 \x03(\v2\x17.fanout.catalog.v1.WaveR\x05waves\x12\x1d\n" +
 	"\n" +
-	"all_groups\x18\x04 \x01(\bR\tallGroups\"\xd2\x05\n" +
+	"all_groups\x18\x04 \x01(\bR\tallGroups\"\x83\x06\n" +
 	"\x04Wave\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12%\n" +
@@ -11179,7 +11209,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fmatch_labels\x18\x15 \x03(\v2(.fanout.catalog.v1.Wave.MatchLabelsEntryR\vmatchLabels\x12!\n" +
 	"\fneeds_canary\x18\x16 \x01(\bR\vneedsCanary\x12#\n" +
 	"\rawait_healthy\x18\x17 \x01(\bR\fawaitHealthy\x12,\n" +
-	"\x12soak_needs_contact\x18\x18 \x01(\bR\x10soakNeedsContact\x1a>\n" +
+	"\x12soak_needs_contact\x18\x18 \x01(\bR\x10soakNeedsContact\x12/\n" +
+	"\x06during\x18\x19 \x03(\v2\x17.fanout.catalog.v1.GateR\x06during\x1a>\n" +
 	"\x10MatchLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
@@ -11309,7 +11340,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04past\x18\x01 \x01(\tR\x04past\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12*\n" +
 	"\x02at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x9c\x03\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xb4\x03\n" +
 	"\vRolloutGate\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\bR\x05after\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x16\n" +
@@ -11324,7 +11355,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1d.fanout.catalog.v1.GateAnswerR\aanswers\x12\x12\n" +
 	"\x04good\x18\v \x01(\rR\x04good\x12\x10\n" +
 	"\x03bad\x18\r \x01(\rR\x03bad\x12\x18\n" +
-	"\askipped\x18\f \x01(\tR\askipped\"\xa0\x01\n" +
+	"\askipped\x18\f \x01(\tR\askipped\x12\x16\n" +
+	"\x06during\x18\x0e \x01(\bR\x06during\"\xa0\x01\n" +
 	"\n" +
 	"GateAnswer\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
@@ -11446,7 +11478,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06tested\x18\n" +
 	" \x03(\rR\x06tested\x12(\n" +
 	"\x10nothing_to_stage\x18\v \x01(\bR\x0enothingToStage\x12%\n" +
-	"\x0epartly_offline\x18\f \x01(\bR\rpartlyOffline\"\xe5\x01\n" +
+	"\x0epartly_offline\x18\f \x01(\bR\rpartlyOffline\"\xfd\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
@@ -11455,7 +11487,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06detail\x18\x05 \x01(\tR\x06detail\x12-\n" +
 	"\x04took\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04took\x125\n" +
 	"\x06answer\x18\n" +
-	" \x01(\v2\x1d.fanout.catalog.v1.GateAnswerR\x06answer\"g\n" +
+	" \x01(\v2\x1d.fanout.catalog.v1.GateAnswerR\x06answer\x12\x16\n" +
+	"\x06during\x18\v \x01(\bR\x06during\"g\n" +
 	"\x0fArchivedRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x05ended\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x12\n" +
@@ -11913,103 +11946,104 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	68,  // 173: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
 	116, // 174: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
 	114, // 175: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	66,  // 176: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	67,  // 177: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	116, // 178: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	116, // 179: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	5,   // 180: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 181: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	116, // 182: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	72,  // 183: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	63,  // 184: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	78,  // 185: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	82,  // 186: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	115, // 187: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	115, // 188: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	84,  // 189: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	74,  // 190: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	76,  // 191: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	72,  // 192: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	109, // 193: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
-	110, // 194: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
-	5,   // 195: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 196: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	73,  // 197: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	2,   // 198: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	115, // 199: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	74,  // 200: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	115, // 201: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	115, // 202: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	79,  // 203: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	76,  // 204: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	115, // 205: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	115, // 206: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	116, // 207: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	80,  // 208: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	79,  // 209: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	109, // 210: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
-	115, // 211: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	116, // 212: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	116, // 213: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	115, // 214: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	81,  // 215: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 216: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	115, // 217: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	115, // 218: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	116, // 219: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	83,  // 220: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 221: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 222: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
-	109, // 223: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 224: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
-	115, // 225: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
-	115, // 226: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	115, // 227: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	115, // 228: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 229: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	109, // 230: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
-	71,  // 231: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 232: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 233: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	116, // 234: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 235: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 236: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 237: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 238: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	109, // 239: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 240: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 241: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 242: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 243: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	115, // 244: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 245: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 246: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	115, // 247: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	115, // 248: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 249: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	115, // 250: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 251: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 252: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 253: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 254: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 255: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 256: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 257: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 258: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	115, // 259: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	115, // 260: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 261: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	115, // 262: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
-	106, // 263: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 264: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 265: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 266: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	109, // 267: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
-	268, // [268:268] is the sub-list for method output_type
-	268, // [268:268] is the sub-list for method input_type
-	268, // [268:268] is the sub-list for extension type_name
-	268, // [268:268] is the sub-list for extension extendee
-	0,   // [0:268] is the sub-list for field type_name
+	65,  // 176: fanout.catalog.v1.Wave.during:type_name -> fanout.catalog.v1.Gate
+	66,  // 177: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	67,  // 178: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	116, // 179: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	116, // 180: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	5,   // 181: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 182: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	116, // 183: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	72,  // 184: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	63,  // 185: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	78,  // 186: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	82,  // 187: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	115, // 188: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	115, // 189: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	84,  // 190: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	74,  // 191: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	76,  // 192: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	72,  // 193: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	109, // 194: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
+	110, // 195: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
+	5,   // 196: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 197: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	73,  // 198: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 199: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	115, // 200: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	74,  // 201: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	115, // 202: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	115, // 203: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	79,  // 204: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	76,  // 205: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	115, // 206: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	115, // 207: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	116, // 208: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	80,  // 209: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	79,  // 210: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	109, // 211: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
+	115, // 212: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	116, // 213: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	116, // 214: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	115, // 215: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	81,  // 216: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 217: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	115, // 218: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	115, // 219: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	116, // 220: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	83,  // 221: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 222: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 223: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	109, // 224: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
+	116, // 225: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
+	115, // 226: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
+	115, // 227: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	115, // 228: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	115, // 229: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 230: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	109, // 231: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
+	71,  // 232: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 233: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 234: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	116, // 235: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 236: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 237: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 238: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 239: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	109, // 240: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
+	116, // 241: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 242: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 243: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 244: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	115, // 245: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 246: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 247: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	115, // 248: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	115, // 249: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 250: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	115, // 251: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 252: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 253: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 254: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 255: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 256: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 257: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 258: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 259: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	115, // 260: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	115, // 261: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 262: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	115, // 263: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
+	106, // 264: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 265: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 266: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 267: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	109, // 268: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	269, // [269:269] is the sub-list for method output_type
+	269, // [269:269] is the sub-list for method input_type
+	269, // [269:269] is the sub-list for extension type_name
+	269, // [269:269] is the sub-list for extension extendee
+	0,   // [0:269] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }

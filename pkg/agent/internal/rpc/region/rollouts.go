@@ -104,6 +104,7 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 func hideWave(rollout *catalogv1.Rollout, i int) {
 	plan := rollout.Plan.Waves[i]
 	plan.Before = nil
+	plan.During = nil
 	plan.After = nil
 
 	wave := rollout.Waves[i]
