@@ -198,6 +198,9 @@ func checkNode(node ast.Node) (children []ast.Node, err error) {
 		if !slices.Contains(builtins, n.Name) {
 			return nil, fmt.Errorf("the function %s is not supported", n.Name)
 		}
+		if len(n.Arguments) == 0 {
+			return nil, fmt.Errorf("the function %s needs an argument", n.Name)
+		}
 		// A loop has its list as the first argument, and its body as the last.
 		isLoop := isLoopBody(n.Arguments[len(n.Arguments)-1])
 		if isLoop && !isPartOfAnswer(n.Arguments[0]) {

@@ -83,6 +83,7 @@ func TestParse(t *testing.T) {
 		{"result < 1", condition.Values, "mismatched types"},
 		{"result[0]", condition.Values, "expected bool"},
 		{`result[0] < "1"`, condition.Values, "mismatched types"},
+		{"len() > 0", condition.Values, "len needs an argument"},
 		{"sum(1..1000000) > 1", condition.Values, "operator .. is not supported"},
 		{`result.a matches "(a*)*b"`, condition.Document, "operator matches is not supported"},
 		{"let a = result; a == a", condition.Document, "only comparisons"},
