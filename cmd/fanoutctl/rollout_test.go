@@ -143,6 +143,36 @@ func TestRollout_Steer(t *testing.T) {
 	}
 }
 
+// TestRollout_ResumeWouldFail: resume says that it would roll back, and asks only on a terminal.
+func TestRollout_ResumeWouldFail(t *testing.T) {
+	paused := release("paused", "succeeded", "failed")
+	paused.Plan.Waves[0].OnFailure = "rollback"
+	resumed := 0
+	steer := func(*adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
+		resumed++
+		return &adminv1.SteerRolloutResponse{Rollout: release("rolling-back")}, nil
+	}
+	server := onSocket(t, &fake{rollouts: known(paused), steer: steer})
+	resume := []string{"--server", server, "rollout", "resume", "7f3a9c2e4b"}
+	const warning = "is rolled back at once, because wave all has too many failed groups: hq/a"
+
+	if r := runTyping(t, "n\n", resume...); r.code != exitFailed || resumed != 0 || !strings.Contains(r.err, warning) {
+		t.Errorf("on a terminal: %d requests, %+v", resumed, r)
+	}
+	if r := runCtl(t, resume...); r.code != 0 || resumed != 1 || !strings.Contains(r.err, warning) {
+		t.Errorf("in a script: %d requests, %+v", resumed, r)
+	}
+	if r := runCtl(t, "--server", server, "rollout", "show", "7f3a9c2e4b"); !strings.Contains(r.out, "applies onFailure: rollback") {
+		t.Errorf("rollout show: %+v", r)
+	}
+
+	// A failure that has caused the pause is accepted.
+	paused.Groups[1].Counted = true
+	if r := runTyping(t, "", resume...); r.code != 0 || resumed != 2 || r.err != "" {
+		t.Errorf("with an accepted failure: %d requests, %+v", resumed, r)
+	}
+}
+
 // TestRollout_AbortOfARollback: what an abort does while a rollout is being rolled back is asked in other words.
 func TestRollout_AbortOfARollback(t *testing.T) {
 	for _, undone := range []*catalogv1.Undone{nil, {By: "ann"}} {

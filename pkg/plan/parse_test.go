@@ -131,6 +131,7 @@ func long(schema string) []string {
 		"groups: [" + many(1025, "a%d") + "]", "selector: {matchLabels: {" + many(65, "a%d: b") + "}}", "selector: {matchLabels: {a: " + word + "}}",
 		"groups: [a], window: {allow: [" + many(33, "%d 1 * * * / 1h") + "]}", "groups: [a], window: {allow: ['" + strings.Repeat("1,", 256) + "1 * * * * / 1h']}",
 		"groups: [a], gates: {after: [check: {url: http://" + word + "}]}",
+		"groups: [a], gates: {during: [prometheus: {url: http://a, successCondition: 'true', query: " + strings.Repeat(word, 4) + "}]}",
 	} {
 		out = append(out, "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec: {waves: [{name: a, "+wave+"}]}\n")
 	}
@@ -341,6 +342,20 @@ func withoutEachRule(path string, node any, f func(rule string)) {
 			if key != "not" { // an empty "not" rejects everything
 				withoutEachRule(at, value, f)
 			}
+		}
+	}
+}
+
+// TestParse_DuringGates has the errors that the schema can't find.
+func TestParse_DuringGates(t *testing.T) {
+	for gate, want := range map[string]string{
+		`check: {url: "http://a/${tag}"}`:                                                            "${tag} is not known",
+		`check: {url: http://a, interval: 1m, timeout: 1m}`:                                          "would fail between two answers",
+		`prometheus: {url: http://a, query: 'up{g="${groups}"}', successCondition: "result[0] > 0"}`: "write it after =~",
+	} {
+		file := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec: {waves: [{name: a, groups: [a], gates: {during: [" + gate + "]}}]}"
+		if _, err := plan.Parse("p.yaml", []byte(file), time.LoadLocation); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", gate, err, want)
 		}
 	}
 }

@@ -163,6 +163,10 @@ func TestChinese(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, file := range files {
+			// These scenarios run at a level at which each text has an ID. The page needs no English pattern for them.
+			if len(stored(t, file, `(?m)^hq level 12$`)) > 0 {
+				continue
+			}
 			for _, m := range stored(t, file, pattern) {
 				checkChinese(t, file, s.call(`(text) => [require("sentences.js").said(text)]`, m[1]))
 				rollouts++

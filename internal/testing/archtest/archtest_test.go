@@ -65,7 +65,7 @@ var onlyIn = []struct {
 var public = []string{"pkg", "internal/registry"}
 
 // pure packages get all inputs as arguments.
-var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition",
+var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition", "internal/rules/placeholder",
 	"internal/rules/keep", "internal/rules/recovery", "internal/rules/notice", "internal/names/grouppath", "internal/files/textfile",
 	"internal/files/manifests", "internal/domain/groupconfig", "internal/text/storedtext",
 	"internal/names/revocation", "internal/rules/running", "internal/names/digests", "internal/feature",

@@ -94,6 +94,9 @@ func (x *rollout) explains(f *ref, g *group, digest string) bool {
 	if digest != it.img.top.Digest || wasGiven || x.state.GetPhase() == catalog.RolloutAborted {
 		return false
 	}
+	if isStopped(x.state) && isStopped(next) {
+		x.violated("fails closed: %s gets %s from rollout %s, which is %s", g.path, it.img, x.id, next.GetPhase())
+	}
 	waits := x.canary != nil && g != x.canary && g.parent != nil
 	if waits && x.trial != nil && !x.hasPassed(x.trial) {
 		x.violated("stops at the canary: %s gets %s, which %s at %s", g.path, it.img, x.trial.what, x.canary.path)
@@ -103,6 +106,11 @@ func (x *rollout) explains(f *ref, g *group, digest string) bool {
 	}
 	it.before[g] = f.last(g)
 	return true
+}
+
+// isStopped reports whether a rollout may start no further group.
+func isStopped(r *catalogv1.Rollout) bool {
+	return slices.Contains([]string{catalog.RolloutPaused, catalog.RolloutAborted, catalog.RolloutFailed}, r.GetPhase())
 }
 
 // isEntangled reports whether the result of the rollout depends on other orders.

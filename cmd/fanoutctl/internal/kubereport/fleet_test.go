@@ -26,8 +26,9 @@ import (
 // stands in for Kubernetes, and carries the answers to the catalog.
 
 const (
-	canaryGroup = "hq/guangdong/shenzhen"
-	pullTime    = 25 * time.Second // until a pod is ready
+	canaryGroup   = "hq/guangdong/shenzhen"
+	pullTime      = 25 * time.Second // until a pod is ready
+	queryInterval = 30 * time.Second
 )
 
 // defect changes the objects of a city that has deployed a bad release some time ago.
@@ -121,13 +122,32 @@ type city struct {
 
 	lacksProduct, hasKiosk, isOff bool
 	scalesAt, restartsAt          time.Duration // after the deployment; the first repeats each hour
+
+	// outage is when the city sleeps, or its Harbor restarts.
+	outage period
 }
+
+// period is a time after the start of the rollout. The zero value is empty.
+type period struct{ from, length time.Duration }
+
+func (p period) contains(at time.Time) bool {
+	since := at.Sub(now) - p.from
+	return since >= 0 && since < p.length
+}
+
+func (c *city) isAway(at time.Time) bool { return c != nil && (c.isOff || c.outage.contains(at)) }
 
 func drawCity(r *rand.Rand, isCanary bool) *city {
 	within := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
 	c := &city{memory: newTracker(DefaultGrace), hasKiosk: r.IntN(5) == 0, scalesAt: within(time.Hour), restartsAt: within(2 * time.Hour)}
 	if !isCanary {
 		c.lacksProduct, c.isOff = r.IntN(10) == 0, r.IntN(30) == 0
+		switch r.IntN(5) {
+		case 0:
+			c.outage = period{from: within(40 * time.Minute), length: within(time.Hour)}
+		case 1:
+			c.outage = period{from: within(time.Hour), length: 25 * time.Second}
+		}
 	}
 	return c
 }
@@ -232,8 +252,11 @@ func (c *city) answer(t *testing.T, at time.Time, released uint64, bad defect) *
 func (c *city) observe(t *testing.T, g *catalogv1.RolloutGroup, at time.Time, bad defect) *catalogv1.ObservedGroup {
 	seen := &catalogv1.ObservedGroup{Group: g.Group, State: catalog.ObservedDelivered, Confirmed: true}
 	switch {
-	case c != nil && c.isOff:
+	case c.isAway(at):
 		seen.State = catalog.ObservedOffline
+		if g.Attempts > 0 {
+			seen.Running = &catalogv1.Running{State: running.Unknown}
+		}
 	case g.Attempts > 0 && c != nil:
 		seen.Sites, seen.Running = []string{"a"}, c.answer(t, at, g.ReleasedRevision, bad)
 		if state := seen.Running.GetState(); state == running.Failing {
@@ -260,11 +283,56 @@ func manualsPlan(t *testing.T, groups []plan.Group) *catalogv1.Plan {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	resolved.Waves[0].During = []*catalogv1.Gate{{Kind: &catalogv1.Gate_Check{Check: &catalogv1.Check{
+		Url:          "http://prometheus",
+		Interval:     durationpb.New(queryInterval),
+		Timeout:      durationpb.New(plan.DefaultCheckTimeout),
+		FailureLimit: 2,
+	}}}}
 	return resolved
 }
 
-// playRelease returns a rollout when it has ended or is being rolled back, and the time until then.
-func playRelease(t *testing.T, seed uint64, size int, bad defect) (*catalogv1.Rollout, time.Duration) {
+// errorRate reports whether the query during the canary's wave finds too many errors, at a time after the start.
+type errorRate func(since time.Duration) (isHigh bool)
+
+// oneSpike is the error rate of a good release.
+func oneSpike(since time.Duration) bool { return since == 10*time.Minute }
+
+// errorsOfBadReleases are those of releases whose pods are healthy.
+var errorsOfBadReleases = map[string]errorRate{
+	"errors from the start":     func(time.Duration) bool { return true },
+	"errors after some minutes": func(since time.Duration) bool { return since > 25*time.Minute },
+	"errors now and then":       func(since time.Duration) bool { return since%(5*time.Minute) == 0 },
+}
+
+// query returns the attempt of the canary's check at a time, or nil if none is due.
+func (rate errorRate) query(at time.Time) *catalogv1.ObservedCheck {
+	if at.Sub(now)%queryInterval != 0 {
+		return nil
+	}
+	answer := &catalogv1.GateAnswer{Verdict: catalog.AnswerGood}
+	if rate(at.Sub(now)) {
+		answer.Verdict = catalog.AnswerBad
+	}
+	return &catalogv1.ObservedCheck{During: true, Answer: answer}
+}
+
+// requirePermitted checks the groups that have got the release in one observation. None may start during a pause, and
+// one that is away gets the release only when the rollout succeeds.
+func requirePermitted(t *testing.T, before, after *catalogv1.Rollout, cities map[string]*city, at time.Time) {
+	for i, g := range after.Groups {
+		if g.Attempts == before.Groups[i].Attempts || after.Phase == catalog.RolloutSucceeded {
+			continue
+		}
+		if isAway := cities[g.Group].isAway(at); isAway || after.Phase == catalog.RolloutPaused {
+			t.Fatalf("%s (away: %t) has got the release from a rollout that is %s", g.Group, isAway, after.Phase)
+		}
+	}
+}
+
+// playRelease returns a rollout when it has ended or is being rolled back, and the time until then without its pause.
+func playRelease(t *testing.T, seed uint64, size int, bad defect, rate errorRate) (*catalogv1.Rollout, time.Duration) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	cities := map[string]*city{canaryGroup: drawCity(random, true)}
 	groups := []plan.Group{{Path: "hq"}, {Path: "hq/guangdong"}, {Path: canaryGroup}}
@@ -286,22 +354,43 @@ func playRelease(t *testing.T, seed uint64, size int, bad defect) (*catalogv1.Ro
 	r := apply(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{
 		Rollout: &catalogv1.Rollout{Id: "r1", Plan: manualsPlan(t, groups), Items: []*catalogv1.RolloutItem{item}},
 	}}})
-	for !catalog.Ended(r) && r.Undone == nil && at.Sub(now) < 3*time.Hour {
+
+	// Every second release is paused in its last wave, for longer than the deadline.
+	var pause period
+	if seed%2 == 1 {
+		pause = period{from: 35*time.Minute + time.Duration(random.IntN(300))*time.Second, length: 65 * time.Minute}
+	}
+	var pausedFor time.Duration
+
+	for !catalog.Ended(r) && r.Undone == nil && at.Sub(now) < 4*time.Hour {
 		at = at.Add(minPause)
-		seen := &catalogv1.ObserveRollout{Id: r.Id, Seen: r.Version, Elapsed: durationpb.New(minPause)}
+		if pause.contains(at) != (r.Phase == catalog.RolloutPaused) {
+			steer := &catalogv1.SteerRollout{Id: r.Id, Verb: catalog.SteerResume}
+			if pause.contains(at) {
+				steer.Verb = catalog.SteerPause
+			}
+			r = apply(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: steer}})
+		}
+		if pause.contains(at) {
+			pausedFor += minPause
+		}
+
+		seen := &catalogv1.ObserveRollout{Id: r.Id, Seen: r.Version, Elapsed: durationpb.New(minPause), Check: rate.query(at)}
 		for _, g := range r.Groups {
 			if g.Wave <= r.Wave {
 				seen.Groups = append(seen.Groups, cities[g.Group].observe(t, g, at, bad))
 			}
 		}
+		before := r
 		r = apply(&catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: seen}})
+		requirePermitted(t, before, r, cities, at)
 	}
-	return r, at.Sub(now)
+	return r, at.Sub(now) - pausedFor
 }
 
 func testFleet(t *testing.T, cities int, goodReleases uint64) {
 	for seed := range goodReleases {
-		r, took := playRelease(t, seed, cities, nil)
+		r, took := playRelease(t, seed, cities, nil, oneSpike)
 		var soaks time.Duration
 		for _, w := range r.Plan.Waves {
 			soaks += w.Soak.AsDuration()
@@ -313,11 +402,20 @@ func testFleet(t *testing.T, cities int, goodReleases uint64) {
 		}
 	}
 	for seed, name := range slices.Sorted(maps.Keys(defects)) {
-		r, took := playRelease(t, uint64(seed), cities, defects[name])
-		t.Logf("%s: %v", name, took)
-		if r.Undone == nil || r.Wave > 0 {
-			t.Errorf("%s: the rollout is %s in wave %d", name, r.Phase, r.Wave)
-		}
+		r, took := playRelease(t, uint64(seed), cities, defects[name], oneSpike)
+		requireStopsAtCanary(t, name, r, took)
+	}
+	for seed, name := range slices.Sorted(maps.Keys(errorsOfBadReleases)) {
+		r, took := playRelease(t, uint64(seed), cities, nil, errorsOfBadReleases[name])
+		requireStopsAtCanary(t, name, r, took)
+	}
+}
+
+func requireStopsAtCanary(t *testing.T, name string, r *catalogv1.Rollout, took time.Duration) {
+	t.Helper()
+	t.Logf("%s: %v", name, took)
+	if r.Undone == nil || r.Wave > 0 {
+		t.Errorf("%s: the rollout is %s in wave %d", name, r.Phase, r.Wave)
 	}
 }
 
@@ -325,7 +423,7 @@ func TestFleet(t *testing.T) { testFleet(t, 10, 2) }
 
 func TestFleet_Long(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it plays 40 releases in 300 cities")
+		t.Skip("it plays over 40 releases in 300 cities")
 	}
 	testFleet(t, 300, 20)
 }
