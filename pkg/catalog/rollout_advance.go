@@ -112,7 +112,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 		e.afterEnd(rollout, covered)
 	case rollout.Phase != RolloutPaused && rollout.Phase != RolloutRollingBack:
 		rollout.Phase = a.phaseFromWave()
-		a.markDoubted()
+		a.explainHold()
 	}
 }
 
@@ -260,7 +260,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (c
 	awaitsCanaries := a.awaitCanaries()
 	pass := &wavePass{
 		mayRelease:    plan.Window == nil || a.isInWindow(),
-		isInDoubt:     a.isInDoubt() || a.hasBadLastAnswer(wave),
+		isInDoubt:     a.isInDoubt() || a.badAnswerReason() != nil,
 		hasBaselines:  a.hasMeasuredBaselines(wave, plan),
 		runningGroups: a.countRunning(),
 		mustWait:      awaitsCanaries,
@@ -323,7 +323,10 @@ func (a *advancer) releaseIfReady(group *catalogv1.RolloutGroup, plan *catalogv1
 
 	isReady := hasContent || canBeSkipped
 	switch {
-	case !isReady, !pass.mayRelease, pass.isInDoubt:
+	case !isReady, !pass.mayRelease:
+		pass.mustWait = true
+	case pass.isInDoubt && !canBeDeferred:
+		group.Waited = nil // The group is ready, so the wait must not count against its deadline.
 		pass.mustWait = true
 	case !pass.hasBaselines:
 		pass.mustMeasure = true

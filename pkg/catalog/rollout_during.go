@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
 // The gates of Wave.During are checks that are repeated while the wave runs and soaks. They begin together, when the
@@ -42,7 +43,7 @@ func duringGates(w *catalogv1.RolloutWave) (gates []*catalogv1.RolloutGate) {
 // watchDuringGates begins the gates during the open wave when that is due, and fails the wave if one of them has
 // failed. It reports whether the wave has failed.
 func (a *advancer) watchDuringGates(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (hasFailed bool) {
-	if len(running.ServingGroups(a.rollout)) > 0 {
+	if running.RunsDuringGates(a.rollout) {
 		a.beginDuringGates(w, plan)
 	}
 
@@ -70,27 +71,69 @@ func (a *advancer) beginDuringGates(w *catalogv1.RolloutWave, plan *catalogv1.Wa
 	}
 }
 
-// hasBadLastAnswer reports whether a gate during the open wave has just had a bad answer. No group starts until the
-// next answers show whether that was a single failure.
-func (a *advancer) hasBadLastAnswer(w *catalogv1.RolloutWave) bool {
-	endsBadly := func(g *catalogv1.RolloutGate) bool {
-		return g.Result == GateWaiting && len(g.Answers) > 0 && g.Answers[len(g.Answers)-1].Verdict == AnswerBad
+// badAnswerReason returns why no group may start, if the last verdict of a gate during the current wave was bad. The
+// next answers will show whether that was a single failure. It returns nil if there is no such gate, or if all groups
+// that the answer was about have since failed or were skipped.
+func (a *advancer) badAnswerReason() *storedtext.Text {
+	if int(a.rollout.Wave) >= len(a.rollout.Waves) {
+		return nil
 	}
-	return slices.ContainsFunc(duringGates(w), endsBadly) && running.RunsDuringGates(a.rollout)
-}
+	keepsRunningRelease := func(g *catalogv1.RolloutGroup) bool {
+		return g.Wave == a.rollout.Wave && len(g.Receipts) > 0 && g.Phase != GroupFailed && g.Phase != GroupSkipped
+	}
 
-// passDuringGates reports whether the gates during a wave have passed, when its soak is over. A wave in which no group
-// has got the release has nothing to check.
-func (a *advancer) passDuringGates(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (passed bool) {
-	for g := range a.groupsOf(a.rollout.Wave) {
-		if isTesting(g) {
-			a.beginDuringGates(w, plan)
-			break
+	for _, gate := range duringGates(a.rollout.Waves[a.rollout.Wave]) {
+		isBad := gate.Result == GateWaiting && lastVerdict(gate) == AnswerBad
+		if isBad && slices.ContainsFunc(a.rollout.Groups, keepsRunningRelease) {
+			check := gateOfPlan(a.rollout, int(a.rollout.Wave), gate).GetCheck()
+			return storedtext.New("waits-for-good-answer", "starts no group until check %s has a good answer again", check.GetUrl())
 		}
 	}
+	return nil
+}
 
+// lastVerdict returns the verdict of a gate's last answer that has one, or "".
+func lastVerdict(gate *catalogv1.RolloutGate) string {
+	for _, answer := range slices.Backward(gate.Answers) {
+		if answer.Verdict != "" {
+			return answer.Verdict
+		}
+	}
+	return ""
+}
+
+// passDuringGates reports whether the gates during a wave have passed, when its soak is over. A wave has nothing to
+// check if no group has got the release, or if all of those have failed or were skipped.
+func (a *advancer) passDuringGates(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (passed bool) {
+	if len(a.testers()) == 0 {
+		return true
+	}
+	a.beginDuringGates(w, plan)
+	return !hasOpenDuringGate(w)
+}
+
+func hasOpenDuringGate(w *catalogv1.RolloutWave) bool {
 	isOpen := func(g *catalogv1.RolloutGate) bool { return g.Result != GatePassed }
-	return !slices.ContainsFunc(duringGates(w), isOpen)
+	return slices.ContainsFunc(duringGates(w), isOpen)
+}
+
+// testers returns the groups of the current wave that test the release, even if they are silent now.
+func (a *advancer) testers() (groups []*catalogv1.RolloutGroup) {
+	for g := range a.groupsOf(a.rollout.Wave) {
+		if isTesting(g) {
+			groups = append(groups, g)
+		}
+	}
+	return groups
+}
+
+// testersForLastAnswer returns the groups for which a wave must wait after its soak, because the gates during the
+// wave still need an answer, and rest until one of these groups serves the release again.
+func (a *advancer) testersForLastAnswer(w *catalogv1.RolloutWave) []*catalogv1.RolloutGroup {
+	if w.Phase != WaveChecking || !hasOpenDuringGate(w) || running.RunsDuringGates(a.rollout) {
+		return nil
+	}
+	return a.testers()
 }
 
 // reopenDuringGates lets the gates during a wave run again, because the wave releases to another group. A gate that

@@ -159,6 +159,11 @@ func isTesting(g *catalogv1.RolloutGroup) bool {
 // watchSoak marks the groups for which the soak of the open wave must wait. If the wave awaits health, it also
 // fails the groups that have missed their deadline, and reports whether there were any.
 func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (failedAny bool) {
+	if silent := a.testersForLastAnswer(w); len(silent) > 0 {
+		a.markAwaited(silent)
+		return a.failOverdue()
+	}
+
 	if plan.AwaitHealthy {
 		// Mark the groups that must test the release (the canaries) but can't do so now. Only the marks matter
 		// here, not the result.
@@ -169,8 +174,11 @@ func (a *advancer) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) (fa
 	}
 
 	needsContact := plan.SoakNeedsContact && a.machine.level >= feature.Clusters
-	if needsContact && w.Phase == WaveSoaking {
+	switch {
+	case needsContact && w.Phase == WaveSoaking:
 		a.markAwaited(a.silentTesters()) // An empty list clears the marks.
+	case len(plan.During) > 0:
+		a.markAwaited(nil) // The wave may have waited for its last answer until now.
 	}
 	return false
 }

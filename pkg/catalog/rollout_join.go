@@ -98,10 +98,8 @@ func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
 		return
 	}
-	if !Ended(a.rollout) && a.isInDoubt() {
-		return
-	}
-	if int(a.rollout.Wave) < len(a.rollout.Waves) && a.hasBadLastAnswer(a.rollout.Waves[a.rollout.Wave]) {
+	isHeld := a.isInDoubt() || a.badAnswerReason() != nil
+	if isHeld && !Ended(a.rollout) {
 		return
 	}
 

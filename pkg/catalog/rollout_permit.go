@@ -42,7 +42,9 @@ func (a *advancer) passOver(g *catalogv1.RolloutGroup) {
 // observeDeferred applies the observation of a deferred group. The rollout does not wait for the group's content,
 // so the group stays deferred until it is ready for the release.
 func (a *advancer) observeDeferred(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) (phaseChanged bool) {
-	if o.State == ObservedStaged || o.State == ObservedDelivered || o.PartlyOffline {
+	isReady := o.State == ObservedStaged || o.State == ObservedDelivered || o.PartlyOffline
+	failsAsCanary := g.Awaited && o.State == ObservedFailed // The wave would otherwise wait for it for ever.
+	if isReady || failsAsCanary {
 		return a.observeUnreleased(g, o)
 	}
 	return a.setObservedState(g, GroupOffline, o)
@@ -63,12 +65,14 @@ func (a *advancer) releaseToDeferred() (done bool) {
 	}
 
 	for _, g := range a.rollout.Groups {
-		lacksRelease := running.IsDeferred(g) || awaitsRelease(g)
-		if lacksRelease && a.isInDoubt() {
+		if !running.IsDeferred(g) && !awaitsRelease(g) {
+			continue
+		}
+		if a.isInDoubt() {
 			return false
 		}
-		if otherID := a.waitsFor[g.Group]; otherID != "" && running.IsDeferred(g) {
-			a.setGroupState(g, g.Phase, waitsForRolloutReason(otherID))
+		if otherID := a.waitsFor[g.Group]; otherID != "" {
+			a.rollout.Reason, a.rollout.Why = a.textFields(waitsForRolloutReason(otherID), maxText)
 			return false
 		}
 	}
@@ -92,6 +96,8 @@ func (a *advancer) noteDoubt(g *catalogv1.RolloutGroup, health *catalogv1.Runnin
 
 	hadPassed := g.Phase == GroupSucceeded || isHealthyTester(g)
 	switch {
+	case g.Phase == GroupFailed:
+		// A pod that keeps crashing looks healthy now and then.
 	case health == nil, running.IsDone(health.State):
 		g.Doubted = false
 	case health.State != running.Unknown && hadPassed:
@@ -107,11 +113,15 @@ func (a *advancer) isInDoubt() bool { return len(a.groupsInDoubt()) > 0 }
 func (a *advancer) groupsInDoubt() []*catalogv1.RolloutGroup {
 	for i, plan := range a.rollout.Plan.Waves[:a.rollout.Wave] {
 		var doubted []*catalogv1.RolloutGroup
+		possibleFailures := len(running.NewFailures(a.rollout, uint32(i)))
 		hasOtherTester := false
 		for g := range a.groupsOf(uint32(i)) {
 			switch {
 			case g.Doubted && isSucceededOrOffline(g):
 				doubted = append(doubted, g)
+				possibleFailures++
+			case g.Doubted && g.Phase == GroupFailed && !g.Counted:
+				doubted = append(doubted, g) // The wave tolerates the failure, but it may have lost its only test.
 			case isTesting(g) && g.GetRunning().GetState() != running.Unused:
 				hasOtherTester = true
 			}
@@ -119,8 +129,6 @@ func (a *advancer) groupsInDoubt() []*catalogv1.RolloutGroup {
 		if len(doubted) == 0 || a.machine.groupRules().hasException(a.rollout.Waves[i], PastFailures) {
 			continue
 		}
-
-		possibleFailures := len(doubted) + len(running.NewFailures(a.rollout, uint32(i)))
 		if possibleFailures > int(plan.MaxFailures) || !hasOtherTester {
 			return doubted
 		}
@@ -128,9 +136,9 @@ func (a *advancer) groupsInDoubt() []*catalogv1.RolloutGroup {
 	return nil
 }
 
-// markDoubted marks the groups in doubt as awaited, and explains the wait in the rollout's reason. It does so as
-// soon as the doubt arises, so that a person can look before the next wave is due.
-func (a *advancer) markDoubted() {
+// explainHold gives a rollout the reason why it may start no group, or clears that reason. It marks the groups in
+// doubt as awaited as soon as the doubt arises, so that a person can look before the next wave is due.
+func (a *advancer) explainHold() {
 	if !a.checksEachGroup() {
 		return
 	}
@@ -149,8 +157,11 @@ func (a *advancer) markDoubted() {
 		why := storedtext.New("no-longer-healthy", "the release is no longer healthy in %s, which had passed wave %s",
 			first.Group, a.rollout.Waves[first.Wave].Name)
 		a.explainWait(first, why, isNewWait)
-	case !slices.ContainsFunc(a.rollout.Groups, (*catalogv1.RolloutGroup).GetAwaited):
-		a.rollout.Reason = ""
-		a.rollout.Why = nil
+	case slices.ContainsFunc(a.rollout.Groups, (*catalogv1.RolloutGroup).GetAwaited):
+		// The open wave waits for a canary, and markAwaited has given the reason.
+	case int(a.rollout.Wave) == len(a.rollout.Waves):
+		// The rollout waits for a hotfix, and releaseToDeferred has given the reason.
+	default:
+		a.rollout.Reason, a.rollout.Why = a.textFields(a.badAnswerReason(), maxText)
 	}
 }

@@ -8,11 +8,10 @@ import (
 
 // These values are copies of constants in package catalog, like those in soak.go.
 const (
-	phaseOffline  = "offline"
-	phaseFailed   = "failed"
-	phasePaused   = "paused"
-	phaseChecking = "checking"
-	pastFailures  = "failures"
+	phaseOffline = "offline"
+	phaseFailed  = "failed"
+	phasePaused  = "paused"
+	pastFailures = "failures"
 )
 
 // IsDeferred reports whether a group's wave has continued without giving it the release, because the group was
@@ -75,11 +74,5 @@ func ServingGroups(r *catalogv1.Rollout) (groups []*catalogv1.RolloutGroup) {
 }
 
 // RunsDuringGates reports whether the checks during the current wave are repeated now. They rest while no group serves
-// the release, because a sleeping canary has no data, and that must not fail it. After the soak they always run, since
-// the wave needs their last answers.
-func RunsDuringGates(r *catalogv1.Rollout) bool {
-	if int(r.GetWave()) >= len(r.GetWaves()) {
-		return false
-	}
-	return r.GetWaves()[r.GetWave()].GetPhase() == phaseChecking || len(ServingGroups(r)) > 0
-}
+// the release, because a sleeping canary has no data, and that must not fail it.
+func RunsDuringGates(r *catalogv1.Rollout) bool { return len(ServingGroups(r)) > 0 }

@@ -118,12 +118,14 @@ func (c *Controller) addRunning(
 // isRolloutRolledBack reports whether a rollback of r has begun.
 func isRolloutRolledBack(r *catalogv1.Rollout) bool { return r.GetUndone() != nil }
 
-// soakNeedsOnlyContact reports whether a group must be reachable during its wave's soak, but need not be healthy.
+// soakNeedsOnlyContact reports whether a group must be reachable for its wave's soak or checks, but need not be
+// healthy.
 func soakNeedsOnlyContact(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	if running.AwaitsHealth(r, g) || isRolloutRolledBack(r) {
 		return false
 	}
-	return r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact()
+	plan := r.GetPlan().GetWaves()[g.GetWave()]
+	return plan.GetSoakNeedsContact() || len(plan.GetDuring()) > 0
 }
 
 // isRunningFinal reports whether the rollout has ended, and the stored state of a group can no longer change.

@@ -180,6 +180,12 @@ func (w *Why) addWave(hop *adminv1.WhyHop, record *catalogv1.Record) {
 // describeWaveWait says that a group waits for the wave with the given index of the rollout r, whose ID is id. It
 // adds what the current wave is doing.
 func (w *Why) describeWaveWait(r *catalogv1.Rollout, id string, awaitedWave int) *sentence.Sentence {
+	if awaitedWave < int(r.GetWave()) && r.GetReason() != "" {
+		// The group was away during its wave, and the rollout may not start it now.
+		why := sentence.New("missed-its-wave", "it has missed its wave of rollout %s, which is %s", id, sentence.State(r.GetPhase()))
+		return sentence.Colon(why, sentence.Stored(r.GetReason(), r.GetWhy()))
+	}
+
 	waves := r.GetWaves()
 	why := sentence.New("waits-for-wave", "it waits for wave %s of rollout %s, which is %s",
 		strconv.Quote(waves[awaitedWave].GetName()), id, sentence.State(r.GetPhase()))
