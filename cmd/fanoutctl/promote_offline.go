@@ -144,7 +144,8 @@ func missingSitesOf(resp *adminv1.RolloutsResponse) (result missingSites) {
 				result.hasOtherFailure = true
 			case g.GetPhase() == catalog.GroupSucceeded:
 				result.someGroupSucceeded = true
-			case g.GetPhase() == catalog.GroupOffline && !frozen:
+			case g.GetPhase() == catalog.GroupOffline && !frozen, g.GetPhase() == catalog.GroupRunning:
+				// A group is still running after the rollout's end if it came back or joined after its wave.
 				offlineGroups[g.GetGroup()] = true
 			default:
 				result.hasOtherFailure = true

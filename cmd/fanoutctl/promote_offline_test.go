@@ -61,3 +61,16 @@ func TestPromote_SkipOffline(t *testing.T) {
 		})
 	}
 }
+
+// TestMissingSites_GroupCameBack: a group that came back after its wave, and still moves its tags, is waited for.
+func TestMissingSites_GroupCameBack(t *testing.T) {
+	missing := missingSitesOf(&adminv1.RolloutsResponse{
+		Rollouts: []*catalogv1.Rollout{release("succeeded", "succeeded", "running")},
+		Sites: []*adminv1.RolloutSite{
+			{Site: "a", Group: "hq/a", Refs: []*adminv1.SiteRef{{State: "waiting", Want: digestA}}},
+		},
+	})
+	if missing.hasOtherFailure || len(missing.online) != 1 {
+		t.Errorf("got %+v, want a wait for the site", missing)
+	}
+}
