@@ -128,11 +128,14 @@ func (c *twoCities) installCities() {
 	c.atHeadquarters("fanoutctl apply -f ~/plan.yaml")
 }
 
-func (c *cluster) crashingAfter(life string) v1.Image {
+func (c *cluster) crashingAfter(life string) v1.Image { return c.pauseWith(life) }
+
+// pauseWith returns an image that runs the pause program with arguments.
+func (c *cluster) pauseWith(args ...string) v1.Image {
 	file, err := c.Pause.ConfigFile()
 	c.must(err)
 	config := file.Config
-	config.Cmd = []string{life}
+	config.Cmd = args
 	image, err := mutate.Config(c.Pause, config)
 	c.must(err)
 	return image

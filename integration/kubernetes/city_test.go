@@ -90,6 +90,7 @@ func (c *city) startHeadquarters() {
 	c.AddName("sz.example.com", kube.NodeIP)
 	// Certificates that last for minutes let the test see renewals.
 	c.atHeadquarters(`echo 'authority: {lifetime: 4m}' >~/settings.yaml
+		echo 'rollouts: {checks: ["` + canaryURL + `"]}' >>~/settings.yaml
 		fanoutctl init --site hq-a --host hq.example.com --registry-host hq.example.com --user root \
 			--dir ~/etc --data-dir ~/data --settings ~/settings.yaml`)
 	c.Headquarters.Serve("fanoutd", "fanoutd", "--config", c.Headquarters.Dir+"/etc/fanoutd.yaml")
