@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -114,6 +115,8 @@ const maxSeparateEpisodes = 2
 type HistoryCursor struct {
 	// transitions has, for each episode of the previous response, how often its problem had started or ended.
 	transitions map[episodeKey]uint32
+	// wasAllowed is true for the episodes of the previous response that were allowed outages.
+	wasAllowed map[episodeKey]bool
 }
 
 // episodeKey identifies an episode. The number alone is not enough, because a new leader reuses the number of
@@ -128,15 +131,20 @@ type episodeKey struct {
 func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	// Count the starts and ends of each episode, and compare with the previous response to find the changed ones.
 	transitions := map[episodeKey]uint32{}
+	isAllowed := map[episodeKey]bool{}
 	startedByProblem := map[string][]Episode{}
 	for _, stored := range resp.GetEpisodes() {
 		episode := episodeOf(stored, resp)
 		key := episodeKey{number: stored.GetNumber(), problem: stored.GetProblem()}
 		currentCount := episode.countTransitions()
 		transitions[key] = currentCount
+		isAllowed[key] = episode.isAllowedOutage()
 
 		previousCount := c.transitions[key]
 		switch {
+		case c.wasAllowed[key] && !isAllowed[key]:
+			// The outage has lasted too long, so its start is repeated as a warning.
+			startedByProblem[episode.ID] = append(startedByProblem[episode.ID], episode)
 		case previousCount == currentCount: // The episode has not changed.
 		case previousCount == currentCount-1 && episode.End != nil:
 			// Only the end is new.
@@ -147,6 +155,7 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 		}
 	}
 	c.transitions = transitions
+	c.wasAllowed = isAllowed
 
 	for _, episodes := range startedByProblem {
 		out = append(out, eventsOfStarted(episodes, resp.GetSite())...)
@@ -196,12 +205,22 @@ func joinEpisodes(episodes []Episode) Episode {
 		joined.Count += e.Count
 		joined.Seconds += e.Seconds
 		joined.Affected = append(joined.Affected, e.Affected...)
+
+		// Allowed outages must not hide one that was not allowed.
+		if joined.isAllowedOutage() && !e.isAllowedOutage() {
+			joined.Severity = e.Severity
+			joined.Summary = e.Summary
+		}
 	}
 
 	slices.Sort(joined.Affected)
 	joined.Affected = slices.Compact(joined.Affected)
 	return joined
 }
+
+// isAllowedOutage reports whether the episode is an outage that the setting maxOffline allows. No other advice
+// is recorded.
+func (e Episode) isAllowedOutage() bool { return e.Severity == Severity(problem.Advice) }
 
 // eventReasons returns the Reason of the event for the episode's start, and of the event for its end.
 func (e Episode) eventReasons() (start, end string) {
@@ -299,12 +318,17 @@ func (e Episode) startEvent(reporter string) Event {
 		text += "; " + e.durationText() + " in total, ended " + timeText(e.End)
 	}
 
+	eventType := "Warning"
+	if e.isAllowedOutage() {
+		eventType = "Normal"
+	}
+
 	reason, _ := e.eventReasons()
 	return Event{
 		SchemaVersion: SchemaVersion,
 		Time:          &e.lastStart,
 		First:         &e.Start,
-		Type:          "Warning",
+		Type:          eventType,
 		Reason:        reason,
 		Site:          e.eventSite(reporter),
 		Ref:           e.Subject.Ref,

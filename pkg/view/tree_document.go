@@ -98,7 +98,7 @@ type Group struct {
 	UnlistedProjects []string `json:"unlistedProjects,omitempty"`
 
 	// MayBeOfflineUntil is the time until which the key maxOffline allows the group to be offline. It is set
-	// only while the group is offline and that is allowed.
+	// only while the group is offline or starting, and that is allowed.
 	MayBeOfflineUntil *time.Time `json:"mayBeOfflineUntil,omitempty"`
 	// Causes lists the conditions of the group as a whole, such as a catalog from another epoch.
 	Causes *[]OtherCause `json:"causes,omitempty"`

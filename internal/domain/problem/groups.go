@@ -54,6 +54,7 @@ func (l *list) addGroups() {
 
 	// The outage of groups that are allowed to be offline is only advice.
 	l.downgradeAllowedOutages(outages)
+	l.downgradeAllowedStarts()
 }
 
 // addSiteProblem adds the problem p of the site s, which is a member of g. It leaves p out if another problem

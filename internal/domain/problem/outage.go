@@ -126,6 +126,35 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 	}
 }
 
+// startTolerance is how long the agent of a group that may be offline can take to start without being an error.
+const startTolerance = time.Minute
+
+// IsStarting reports whether a site has reported that its agent is starting, and nothing else yet.
+func IsStarting(s *site) bool {
+	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == cause.Unheard
+}
+
+// downgradeAllowedStarts lowers the severity of a starting site to Advice if the setting maxOffline allows its
+// group to be offline. A start that takes longer than startTolerance remains an error.
+func (l *list) downgradeAllowedStarts() {
+	for _, g := range l.Tree.GetGroups() {
+		if g.MayBeOfflineUntil == nil || l.now == nil {
+			continue
+		}
+
+		for _, s := range g.Members {
+			// The time comes from the site's clock, which may be ahead.
+			isRecent := l.now.Sub(s.GetSince().AsTime()).Abs() < startTolerance
+			if !IsStarting(s) || !isRecent {
+				continue
+			}
+			if i, isListed := l.indexByID[siteStateProblem(s, g.Group).ID()]; isListed {
+				l.problems[i].Severity = Advice
+			}
+		}
+	}
+}
+
 // mayBeOfflineUntil reports whether all groups are allowed to be offline, and when that ends for the first one.
 func mayBeOfflineUntil(groups []*group) (until time.Time, allowed bool) {
 	for i, g := range groups {

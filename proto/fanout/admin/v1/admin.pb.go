@@ -1347,7 +1347,7 @@ type TreeGroup struct {
 	// answer.
 	Troubles []*v1.Trouble `protobuf:"bytes,274,rep,name=troubles,proto3" json:"troubles,omitempty"`
 	// may_be_offline_until is the time until which the key maxOffline allows the group to be offline. It is set only
-	// while the group is offline and the key allows that.
+	// while the group is offline or starting, and the key allows that.
 	MayBeOfflineUntil *timestamppb.Timestamp `protobuf:"bytes,275,opt,name=may_be_offline_until,json=mayBeOfflineUntil,proto3" json:"may_be_offline_until,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache

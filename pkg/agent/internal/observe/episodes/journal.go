@@ -263,6 +263,11 @@ func (j *journal) newEpisode(p problem.Problem) *episode {
 // isOutage reports whether an episode is about a site or a group that is unreachable.
 func isOutage(e *episode) bool { return states.OfSite(e) == states.Unreachable }
 
+// isAllowedOutage reports whether an episode is about an outage that the setting maxOffline allows.
+func isAllowedOutage(e *episode) bool {
+	return isOutage(e) && e.GetSeverity() == string(problem.Advice)
+}
+
 // echoesOutage reports whether a short problem is only an aftereffect of an outage. That is assumed if a group
 // below reports that it has no parent: its report can arrive only once it has a parent again.
 func (j *journal) echoesOutage(e *episode) bool {
@@ -289,9 +294,9 @@ func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Tim
 	return later(start, s.hiddenAt)
 }
 
-// observe notes that a problem exists now, and reports whether it has recorded the beginning of an occurrence. e
-// is a fresh result of newEpisode, which observe completes. start is used only if the problem is new or has
-// returned.
+// observe notes that a problem exists now, and reports whether it has recorded the beginning of an occurrence, or
+// that an outage is no longer allowed. e is a fresh result of newEpisode, which observe completes. start is used
+// only if the problem is new or has returned.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	tracked := j.recent[e.GetProblem()]
 	if tracked == nil || tracked.isOver(start) {
@@ -320,7 +325,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 		tracked.observedFor += max(0, now.Sub(j.updatedAt))
 	default: // the problem continues, and is recorded
 		j.rewriteIfWorse(tracked, e)
-		return false
+		return isAllowedOutage(old) && e.GetSeverity() == string(problem.Error)
 	}
 
 	tracked.episode = e

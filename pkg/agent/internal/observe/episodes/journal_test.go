@@ -167,3 +167,24 @@ func TestTrim(t *testing.T) {
 		t.Errorf("%d bytes stay, and the first batch drops %d episodes", j.sizeBytes, len(note.GetDrop()))
 	}
 }
+
+// TestJournal_AllowedOutage: an outage is announced when it begins, and again when it is no longer allowed.
+func TestJournal_AllowedOutage(t *testing.T) {
+	j := follow("1 ok ok", func(*journal, time.Time) {})
+	now := j.updatedAt
+	tree := treeOf("ok", "off")
+
+	var announced []bool
+	for _, until := range []*timestamppb.Timestamp{timestamppb.New(now.Add(time.Hour)), nil} {
+		tree.Groups[2].MayBeOfflineUntil = until
+		for range 100 {
+			now = now.Add(time.Second)
+			for _, e := range j.update(tree, problemsOf(tree), now) {
+				announced = append(announced, isAllowedOutage(e))
+			}
+		}
+	}
+	if !slices.Equal(announced, []bool{true, false}) {
+		t.Errorf("the announced outages were allowed: %v", announced)
+	}
+}

@@ -211,7 +211,8 @@ func (r *Recorder) sendNotifications(j *journal, now time.Time) {
 	}
 	due := j.takeNotifications(now, r.Notify.AnyGets)
 	if len(due) > 0 {
-		r.Notify.AddProblems(due, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
+		snap := r.Node.Catalog()
+		r.Notify.AddProblems(due, groupconfig.DisplayNames(snap.GroupConfigs()), snap)
 		r.notifiedAt = time.Now()
 	}
 }
@@ -225,8 +226,11 @@ func (r *Recorder) announce(e *episode) {
 	case e.GetCause() == cause.Cloned && began:
 		r.Events.Warning("SiteCloned", noRef, e.GetSummary())
 	case e.GetGroupLost() && began:
-		r.Events.Warning("GroupLost", noRef,
-			fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
+		record := r.Events.Warning
+		if isAllowedOutage(e) {
+			record = r.Events.Normal
+		}
+		record("GroupLost", noRef, fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
 	case e.GetGroupLost():
 		r.Events.Normal("GroupBack", noRef, fmt.Sprintf("%s is attached to %s again", group, grouppath.Parent(group)))
 	case !isOutage(e) || group != r.Config.Group:

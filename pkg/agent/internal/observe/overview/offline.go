@@ -24,6 +24,8 @@ import (
 // MayBeOfflineUntil. The mark only lowers the severity of the group's problem. sites contains the reports of each
 // group's sites.
 //
+// An outage ends only when the group's agents have started, so a group with a starting site is marked, too.
+//
 // A group that has missed a purge or a rollback is not marked, because it may still serve an image that should
 // be gone. The other functions in this file find out whether that is so.
 func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[string][]*treev1.SiteHealth) {
@@ -34,7 +36,8 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
 
 	for _, g := range groups {
-		if !problem.IsDown(g) {
+		isStarting := slices.ContainsFunc(g.Members, problem.IsStarting)
+		if !problem.IsDown(g) && !isStarting {
 			continue
 		}
 		maxOffline := groupconfig.MaxOffline(snap.GroupConfigs(), g.Group)
@@ -44,6 +47,9 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 
 		// If the start of the outage is not known, it is taken as the year 1970, and so the group is not marked.
 		since := cmp.Or(g.LastContact, outageStarts()[g.Group]).AsTime()
+		if isStarting {
+			since = o.Env.Now()
+		}
 		until := since.Add(maxOffline)
 		if !until.After(o.Env.Now()) || missesRollback(snap, g.Group) {
 			continue

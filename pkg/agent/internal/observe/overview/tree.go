@@ -339,6 +339,7 @@ func (o *Overview) addUnreportedCause(member *adminv1.TreeMember, report *treev1
 		// The site has reported that it is starting, and nothing else yet. A site that has not reported at all
 		// has the same state, but gets no cause.
 		member.Trouble = &treev1.Trouble{Cause: cause.Unheard}
+		member.Since = report.GetStateSince()
 	}
 }
 
