@@ -98,6 +98,6 @@ const (
 	// WaveFailureCause adds the cause of the first failed group to the reason of a failed wave.
 	WaveFailureCause = 12
 	// ContinuousChecks makes a rollout decide about each group when that group can take the release, stop all
-	// its clocks during a pause, and repeat checks during a wave.
+	// its clocks during a pause, and repeat checks during a wave. Its reasons carry the group that they are about.
 	ContinuousChecks = 12
 )

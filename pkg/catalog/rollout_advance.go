@@ -534,7 +534,9 @@ func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text)
 	// Counted is set only once this failure has paused the rollout: see failWave.
 	g.Counted = false
 	g.FailedInPause = a.checksEachGroup() && a.rollout.Phase == RolloutPaused
-	a.warn(a.rollout, withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g)))
+
+	failure := withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
+	a.warn(a.rollout, storedtext.About(g.Group, failure))
 }
 
 // tooManyFailures reports whether more groups of a wave have failed than the plan allows, and if so returns
@@ -566,6 +568,7 @@ func (a *advancer) failedGroupsReason(failed []string, plan *catalogv1.Wave) *st
 	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause {
 		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.rollout, failed[0])))
 	}
+	list = storedtext.About(failed[0], list)
 
 	switch {
 	case a.machine.level < feature.Lifecycle:

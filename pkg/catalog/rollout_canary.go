@@ -122,8 +122,10 @@ func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 // explainWait sets the reason of a rollout that waits for groups, of which first is one. If the wait is new, it
 // also adds a step to the rollout's history.
 func (a *advancer) explainWait(first *catalogv1.RolloutGroup, why *storedtext.Text, isNew bool) {
-	a.rollout.Reason, a.rollout.Why = a.textFields(storedtext.New("waits-for-canary",
-		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s", why, a.rollout.Id, first.Group), maxText)
+	reason := storedtext.New("waits-for-canary",
+		"waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s",
+		why, a.rollout.Id, storedtext.Group(first.Group))
+	a.rollout.Reason, a.rollout.Why = a.textFields(reason, maxText)
 
 	if isNew {
 		a.addStep(a.rollout, &catalogv1.RolloutStep{
@@ -207,17 +209,18 @@ func (a *advancer) servesAllImages(group string) bool {
 
 // whyAbsent describes why a canary does not test the release.
 func whyAbsent(g *catalogv1.RolloutGroup) *storedtext.Text {
+	group := storedtext.Group(g.Group)
 	if g.Phase == GroupSucceeded && g.Running.GetState() == running.Unused {
-		return storedtext.New("is-unused", "%s does not run it", g.Group)
+		return storedtext.New("is-unused", "%s does not run it", group)
 	}
 	// The group's blocker tells why the rollout can't change it.
 	switch ObstacleOf(g) {
 	case catalogv1.Obstacle_OBSTACLE_FREEZE:
-		return storedtext.New("is-frozen", "%s is frozen", g.Group)
+		return storedtext.New("is-frozen", "%s is frozen", group)
 	case catalogv1.Obstacle_OBSTACLE_SHADOW:
-		return storedtext.New("is-in-shadow", "%s is in shadow mode", g.Group)
+		return storedtext.New("is-in-shadow", "%s is in shadow mode", group)
 	}
-	return storedtext.New("is-offline", "%s is offline", g.Group)
+	return storedtext.New("is-offline", "%s is offline", group)
 }
 
 // hasCanaryReturned reports whether a canary that went offline after its release is back. Its failures and its

@@ -36,7 +36,8 @@ func (a *advancer) passOver(g *catalogv1.RolloutGroup) {
 		a.addToRelease(g)
 	}
 	a.setGroupPhase(g, GroupOffline)
-	a.warn(a.rollout, storedtext.New("not-waited-for", "%s: not waited for: %s", g.Group, storedtext.Of(g)))
+	warning := storedtext.New("not-waited-for", "%s: not waited for: %s", g.Group, storedtext.Of(g))
+	a.warn(a.rollout, storedtext.About(g.Group, warning))
 }
 
 // observeDeferred applies the observation of a deferred group. The rollout does not wait for the group's content,
@@ -155,7 +156,7 @@ func (a *advancer) explainHold() {
 	case len(doubted) > 0:
 		first := doubted[0]
 		why := storedtext.New("no-longer-healthy", "the release is no longer healthy in %s, which had passed wave %s",
-			first.Group, a.rollout.Waves[first.Wave].Name)
+			storedtext.Group(first.Group), a.rollout.Waves[first.Wave].Name)
 		a.explainWait(first, why, isNewWait)
 	case slices.ContainsFunc(a.rollout.Groups, (*catalogv1.RolloutGroup).GetAwaited):
 		// The open wave waits for a canary, and markAwaited has given the reason.

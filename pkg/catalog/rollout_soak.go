@@ -133,7 +133,7 @@ func (a *advancer) restartSoak(group *catalogv1.RolloutGroup, reason string) (ha
 		return true
 	}
 	what := storedtext.New("soak-restarts", "%s: lost a pod, so its soak begins again", group.Group)
-	a.warn(a.rollout, storedtext.Colon(what, why))
+	a.warn(a.rollout, storedtext.About(group.Group, storedtext.Colon(what, why)))
 	return false
 }
 

@@ -18,6 +18,9 @@ func (e *edit) textFields(t *storedtext.Text, n int) (string, *storedtext.Text) 
 	if e.machine.level < feature.TextIDs {
 		return clip(t.GetText(), n), nil
 	}
+	if e.machine.level < feature.ContinuousChecks {
+		t = storedtext.WithoutGroups(t)
+	}
 	return storedtext.Fields(clip(t.GetText(), n), t)
 }
 

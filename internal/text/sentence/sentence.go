@@ -62,6 +62,14 @@ func Quote(text string) *Sentence {
 	return New(quoteID, "%s", text)
 }
 
+// Quoted returns the words of a quote. isQuote is false for any other sentence.
+func Quoted(s *Sentence) (words string, isQuote bool) {
+	if s.GetId() != quoteID || len(s.GetArgs()) != 1 {
+		return "", false
+	}
+	return s.Args[0].GetText(), true
+}
+
 // IsTranslatable reports whether a sentence has an ID by which it can be translated. A quote or a plain value
 // has none.
 func IsTranslatable(s *Sentence) bool { return s.GetId() != "" && s.GetId() != quoteID }
@@ -97,7 +105,7 @@ func fromStored(t *storedtext.Text) *Sentence {
 	if t == nil {
 		return nil
 	}
-	s := &Sentence{Id: t.GetId(), Text: t.GetText()}
+	s := &Sentence{Id: t.GetId(), Text: t.GetText(), Group: t.GetGroup()}
 	for _, arg := range t.GetArgs() {
 		s.Args = append(s.Args, fromStored(arg))
 	}
@@ -109,7 +117,7 @@ func ToStore(s *Sentence) *storedtext.Text {
 	if s == nil {
 		return nil
 	}
-	t := &storedtext.Text{Id: s.GetId(), Text: s.GetText()}
+	t := &storedtext.Text{Id: s.GetId(), Text: s.GetText(), Group: s.GetGroup()}
 	for _, arg := range s.GetArgs() {
 		t.Args = append(t.Args, ToStore(arg))
 	}

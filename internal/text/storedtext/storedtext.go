@@ -56,8 +56,36 @@ func storedArgument(t *Text) *Text {
 		return &Text{}
 	case t.Id == "":
 		return t // A plain value has nothing but its text.
+	case t.Group != "":
+		return t // Its text is needed to take it out of the texts that contain it.
 	}
 	return &Text{Id: t.Id, Args: t.Args}
+}
+
+// About returns a copy of t that is marked as being about a group, so that people of other regions do not get it.
+// t must not be nil.
+func About(group string, t *Text) *Text {
+	return &Text{Id: t.Id, Text: t.Text, Args: t.Args, Group: group}
+}
+
+// Group returns a Text for the path of a group.
+func Group(path string) *Text { return About(path, Value(path)) }
+
+// WithoutGroups returns t as it would be without the marks of About.
+func WithoutGroups(t *Text) *Text {
+	if t == nil {
+		return nil
+	}
+
+	plain := &Text{Id: t.Id, Text: t.Text}
+	for _, arg := range t.Args {
+		plainArg := WithoutGroups(arg)
+		if arg.GetGroup() != "" {
+			plainArg = storedArgument(plainArg)
+		}
+		plain.Args = append(plain.Args, plainArg)
+	}
+	return plain
 }
 
 // Quote returns a Text for words that have no ID of their own, such as an error. It returns nil if text is
@@ -109,5 +137,5 @@ func Fields(english string, t *Text) (string, *Text) {
 	if t.GetId() == "" || t.Id == quoteID || proto.Size(t) > maxBytes {
 		return english, nil
 	}
-	return english, &Text{Id: t.Id, Text: english, Args: t.Args}
+	return english, &Text{Id: t.Id, Text: english, Args: t.Args, Group: t.Group}
 }

@@ -93,6 +93,7 @@ export const translations = {
   "changed-nothing": ["未产生变更：所有分组此前已有这些镜像", "it changed nothing: all groups had its images before"],
   "chat-aborted": ["已终止{0}；各分组保持当前的镜像"],
   "chat-affected": ["受影响的分组：{0}"],
+  "another-region": ["[其他区域]"],
   "chat-all": ["所有分组均已完成"],
   "chat-all-except": ["所有分组均已完成，原本就有该镜像的除外：{0}"],
   "chat-approval": ["等待审批"],

@@ -28,7 +28,7 @@ func TestLog(t *testing.T) {
 			return a
 		}}))
 		r := &Runner{Config: Config{Group: "hq", Logger: logger, Events: &events{}, Notify: &notify.Targets{}}}
-		finder := newStepFinder(func(s Step) { r.reportStep(s, nil) })
+		finder := newStepFinder(func(s Step) { r.reportStep(s) })
 		finder.Update(f.catalog())
 		logs := func(want ...string) {
 			t.Helper()
@@ -57,7 +57,7 @@ func TestLog(t *testing.T) {
 		f.steer(catalog.SteerResume, "")
 		f.await(catalog.RolloutSucceeded, 5*time.Minute, "hq/gd", "hq/hn")
 		logs(`"a rollout changed its phase" ~ phase=succeeded actor=fanout reason=""`)
-		finder = newStepFinder(func(s Step) { r.reportStep(s, nil) }) // of the next root
+		finder = newStepFinder(func(s Step) { r.reportStep(s) }) // of the next root
 		logs()
 		time.Sleep(time.Second)
 		f.must(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{

@@ -18,7 +18,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
@@ -118,9 +117,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 	controller := r.newController(receipts)
 
 	// The following parts only follow the catalog, and are updated with each snapshot that the controller observes.
-	steps := newStepFinder(func(s Step) {
-		r.reportStep(s, groupconfig.DisplayNames(r.Node.Catalog().GroupConfigs()))
-	})
+	steps := newStepFinder(r.reportStep)
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}
 	archive := &archiver{propose: r.Node.Change, logger: r.Logger}

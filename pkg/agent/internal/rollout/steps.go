@@ -10,7 +10,10 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/domain/groupconfig"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/region"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/notify"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -128,12 +131,15 @@ func (f *StepFinder) updateRollout(snap *catalog.Snapshot, r *catalogv1.Rollout)
 		}
 
 		cursor.advance(at, id)
+
+		// WithKept adds the images that groups still serve after a rollback. It may return a copy, and the step
+		// must be the one of that copy, so that its position can be found.
+		withKept := WithKept(snap, r)
 		f.report(Step{
-			Id:   id,
-			Kind: kindNameOf(s),
-			// WithKept adds the images that groups still serve after a rollback.
-			rollout:    WithKept(snap, r),
-			step:       s,
+			Id:         id,
+			Kind:       kindNameOf(s),
+			rollout:    withKept,
+			step:       withKept.GetSteps()[i],
 			inThisTerm: at.After(f.began),
 		})
 	}
@@ -252,11 +258,10 @@ func eventTypeOfStep(kind string) string {
 
 // reportStep sends a notification about a step to all configured targets. If the step happened in this term of
 // leadership, it also logs the step and records an event.
-func (r *Runner) reportStep(s Step, names notify.Names) {
-	data := s.notificationData()
+func (r *Runner) reportStep(s Step) {
 	if s.inThisTerm {
 		var refs []string
-		for _, item := range data.Refs {
+		for _, item := range s.notificationData().Refs {
 			refs = append(refs, item.Ref)
 		}
 		logStep(r.Logger, s)
@@ -267,14 +272,38 @@ func (r *Runner) reportStep(s Step, names notify.Names) {
 	for _, g := range s.rollout.GetGroups() {
 		groups = append(groups, g.GetGroup())
 	}
+
+	r.Notify.AddStep(groups, func(top string) *notify.Step {
+		return s.notificationFor(r.Node.Catalog(), top, r.Env.Now())
+	})
+}
+
+// notificationFor returns the notification about a step for the region with the given top group, or for the whole
+// tree if top is empty. It returns nil if the step is only about other regions.
+func (s Step) notificationFor(snap *catalog.Snapshot, top string, now time.Time) *notify.Step {
+	if top != "" {
+		includes := func(group string) bool { return grouppath.Within(group, top) }
+		rollout, step := region.New(snap, includes).LimitStep(s.rollout, s.step)
+		if step == nil {
+			return nil
+		}
+
+		// A message depends on the kinds of the later steps, but it quotes none of them.
+		later := s.rollout.Steps[slices.Index(s.rollout.Steps, s.step)+1:]
+		rollout.Steps = append([]*catalogv1.RolloutStep{step}, later...)
+		s.rollout = rollout
+		s.step = step
+	}
+
 	event := notify.Event{
 		ID:      s.Id,
 		Type:    "io.fanout.rollout." + s.Kind,
 		Subject: s.rollout.GetId(),
 		Time:    s.step.GetAt().AsTime(),
-		Data:    data,
+		Data:    s.notificationData(),
 	}
-	r.Notify.AddStep(event, messageOf(s, names, r.Env.Now()), groups)
+	names := groupconfig.DisplayNames(snap.GroupConfigs())
+	return &notify.Step{Event: event, Message: messageOf(s, names, now)}
 }
 
 func (s Step) notificationData() stepData {

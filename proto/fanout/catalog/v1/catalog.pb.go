@@ -10603,7 +10603,10 @@ type Reason struct {
 	// text is the English text. An argument that has an ID is stored without its text.
 	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	// args are the arguments, in the order that the id defines.
-	Args          []*Reason `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
+	Args []*Reason `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
+	// group is the path of the group that this text is about, if there is one. People of other regions do not get
+	// the text. An argument that has a group keeps its English text. It requires feature level 12.
+	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10657,6 +10660,13 @@ func (x *Reason) GetArgs() []*Reason {
 		return x.Args
 	}
 	return nil
+}
+
+func (x *Reason) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
 }
 
 // KeptImage is an image that some groups still serve after a rollback: see Rollout.kept.
@@ -11595,11 +11605,12 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\adecided\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\x12#\n" +
 	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts\x12\x16\n" +
 	"\x06expect\x18\x04 \x01(\x04R\x06expect\x12\x1c\n" +
-	"\tundecided\x18\x05 \x01(\bR\tundecided\"[\n" +
+	"\tundecided\x18\x05 \x01(\bR\tundecided\"q\n" +
 	"\x06Reason\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12-\n" +
-	"\x04args\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ReasonR\x04args\"7\n" +
+	"\x04args\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ReasonR\x04args\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\"7\n" +
 	"\tKeptImage\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x18\n" +
 	"\aearlier\x18\x02 \x01(\tR\aearlier*\x8c\x01\n" +

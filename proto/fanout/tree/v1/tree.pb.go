@@ -5068,7 +5068,10 @@ type Sentence struct {
 	// text is the English text, with the arguments in it.
 	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	// args are the arguments, in the order that the id defines.
-	Args          []*Sentence `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
+	Args []*Sentence `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
+	// group is the path of the group that this text is about, if there is one. People of other regions do not get
+	// the text.
+	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5122,6 +5125,13 @@ func (x *Sentence) GetArgs() []*Sentence {
 		return x.Args
 	}
 	return nil
+}
+
+func (x *Sentence) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
 }
 
 // BlobProgress describes a blob that is being fetched.
@@ -7356,11 +7366,12 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	" \x01(\tR\tdeliverer\x12C\n" +
 	"\x10summary_sentence\x18\v \x01(\v2\x18.fanout.tree.v1.SentenceR\x0fsummarySentence\x12=\n" +
 	"\rmend_sentence\x18\f \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\x120\n" +
-	"\x05since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\\\n" +
+	"\x05since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"r\n" +
 	"\bSentence\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12,\n" +
-	"\x04args\x18\x03 \x03(\v2\x18.fanout.tree.v1.SentenceR\x04args\"\xea\x01\n" +
+	"\x04args\x18\x03 \x03(\v2\x18.fanout.tree.v1.SentenceR\x04args\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\"\xea\x01\n" +
 	"\fBlobProgress\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +

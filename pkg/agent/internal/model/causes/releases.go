@@ -144,18 +144,21 @@ func describeUndoing(r *catalogv1.Rollout) *sentence.Sentence {
 	refusingWave := catalog.RefusedBy(r)
 	if rollback == nil && refusingWave != nil {
 		return sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", refusingWave.GetName()),
-			sentence.Quote(refusingWave.GetReason()))
+			sentence.Stored(refusingWave.GetReason(), refusingWave.GetWhy()))
 	}
-	return describeRollback(rollback)
+	return describeRollback(r)
 }
 
 // describeRollback returns a phrase that states who rolled a rollout back, when and why.
-func describeRollback(u *catalogv1.Undone) *sentence.Sentence {
+func describeRollback(r *catalogv1.Rollout) *sentence.Sentence {
+	u := catalog.UndoneOf(r)
 	s := sentence.New("rolled-back-by", "rolled back by %s", u.GetBy())
 	if u.GetAt() != nil {
 		s = sentence.New("rolled-back-at", "rolled back by %s at %s", u.GetBy(), formatTime(u.GetAt().AsTime()))
 	}
-	return sentence.Detailed(s, sentence.Quote(u.GetReason()))
+
+	// An automatic rollback has the same reason as its rollout, which also knows the group that it is about.
+	return sentence.Detailed(s, sentence.Stored(u.GetReason(), r.GetWhy()))
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
@@ -216,7 +219,7 @@ func FrozenAfterRollback(t *treev1.Trouble, rolledBack *catalogv1.Rollout) *tree
 	}
 
 	return New(cause.Frozen,
-		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), describeRollback(rollback)),
+		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), describeRollback(rolledBack)),
 		sentence.New("fix-frozen-back", "to take it back there, too, run fanoutctl rollout rollback %s --frozen", rolledBack.GetId()))
 }
 

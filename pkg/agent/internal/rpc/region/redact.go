@@ -28,9 +28,11 @@ func (r *Region) Redact(text string) string {
 	})
 }
 
-// redactFields applies Redact to the text fields of a message and of its nested messages, in place. It skips
-// maps.
+// redactFields limits the reasons in a message and in its nested messages, and applies Redact to their text
+// fields. It works in place, and skips maps.
 func (r *Region) redactFields(m protoreflect.Message) {
+	r.limitReasonFields(m.Interface())
+
 	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		switch {
 		case field.IsMap():

@@ -1,8 +1,9 @@
 // Package region limits answers for a person whose roles cover only some groups. Those groups are the person's
-// region. Commands and the web page use the same rules.
+// region. Commands, the web page and the notifications for a region use the same rules.
 //
 // The entries of all other groups are removed from lists. Texts may still name the groups above the region,
-// because content comes through them. The name of any other group or site is replaced by a placeholder.
+// because content comes through them. The name of any other group or site is replaced by a placeholder, and
+// so is the part of a reason that is about such a group.
 package region
 
 import (

@@ -12,6 +12,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
 
 // TestLimit: a person who views hq/gd and below learns nothing of hq/hn, nor of what is pushed at headquarters.
@@ -78,5 +80,48 @@ func TestLimit_OwnFailure(t *testing.T) {
 		Groups: []*catalogv1.RolloutGroup{{Group: "hq/hn", Phase: "failed"}, {Group: "hq/gd/sz", Phase: "failed", Reason: "quota"}}}
 	if got := guangdong().limitRollouts([]*catalogv1.Rollout{r})[0].GetReason(); got != "hq/gd/sz: failed: quota" {
 		t.Errorf("the reason is %q", got)
+	}
+}
+
+// failureIn returns the reason of a wave in which a group has failed.
+func failureIn(group string) *storedtext.Text {
+	details := storedtext.New("running-in", "%s in cluster %s", storedtext.State("failing"), "east")
+	failure := storedtext.About(group, storedtext.Colon(storedtext.Value(group), details))
+	return storedtext.New("in-wave", "wave %s: %s", "one", failure)
+}
+
+// TestLimit_Why: the explanation of a rollback has no details of another region, however its reason was stored.
+func TestLimit_Why(t *testing.T) {
+	const hidden = "wave one: " + Hidden
+	marked := failureIn("hq/hn")
+	shortened := strings.TrimSuffix(failureIn("hq/gone").Text, "st") + "…"
+	for _, c := range []struct {
+		name, text string
+		why        *storedtext.Text
+		want       string
+	}{
+		{"with its group", marked.Text, marked, hidden + ")"},
+		{"level 11", marked.Text, storedtext.WithoutGroups(marked), hidden},
+		{"only a text", marked.Text, nil, hidden + ")"},
+		{"a forgotten group", failureIn("hq/gone").Text, failureIn("hq/gone"), hidden + ")"},
+		{"shortened", shortened, failureIn("hq/gone"), hidden + ")"},
+		{"its own group", failureIn("hq/gd/sz").Text, failureIn("hq/gd/sz"), "hq/gd/sz: failing in cluster east)"},
+		{"a group above", failureIn("hq").Text, failureIn("hq"), "hq: failing in cluster east)"},
+	} {
+		rollout := &catalogv1.Rollout{Undone: &catalogv1.Undone{By: "fanout", Reason: c.text}}
+		rollout.Reason, rollout.Why = storedtext.Fields(c.text, c.why)
+		trouble := causes.Undone(rollout)
+
+		got := guangdong().Limit(&adminv1.WhyResponse{
+			Answer:         trouble.Summary,
+			AnswerSentence: trouble.SummarySentence,
+			Hops:           []*adminv1.WhyHop{{Trouble: trouble}},
+		}).(*adminv1.WhyResponse)
+		if !strings.HasSuffix(got.Answer, c.want) {
+			t.Errorf("%s: the answer is %q, and should end in %q", c.name, got.Answer, c.want)
+		}
+		if all := prototext.Format(got); strings.Contains(c.want, Hidden) && strings.Contains(all, "east") {
+			t.Errorf("%s: the answer names the cluster:\n%s", c.name, all)
+		}
 	}
 }

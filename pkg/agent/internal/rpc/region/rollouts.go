@@ -3,7 +3,6 @@ package region
 import (
 	"maps"
 	"slices"
-	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -16,20 +15,31 @@ import (
 // regions from each of them. It changes the rollouts in place.
 func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rollout) {
 	for _, rollout := range list {
-		rollout.Groups = keepInRegion(r, rollout.Groups)
-		isPlanned := r.limitWaves(rollout)
+		isPlanned := r.limitRollout(rollout)
 
 		// An archived rollout is listed without Groups, so it also counts if its plan includes the region.
 		includesRegion := len(rollout.Groups) > 0 || isPlanned
 		if !includesRegion || !r.subscribesToAnyRef(rollout) {
 			continue
 		}
-
-		rollout.Steps = nil
-		r.limitRolloutReasons(rollout)
 		kept = append(kept, rollout)
 	}
 	return kept
+}
+
+// limitRollout removes the steps of a rollout and the details about other regions, in place. isPlanned is true if
+// any wave includes the region.
+func (r *Region) limitRollout(rollout *catalogv1.Rollout) (isPlanned bool) {
+	// An automatic rollback has the same reason as its rollout, so this must precede any change of that one.
+	if rollback := rollout.Undone; rollback != nil {
+		rollback.Reason, _ = r.limitReason(rollback.Reason, rollout.Why)
+	}
+
+	rollout.Steps = nil
+	rollout.Groups = keepInRegion(r, rollout.Groups)
+	isPlanned = r.limitWaves(rollout)
+	r.limitRolloutReason(rollout)
+	return isPlanned
 }
 
 // subscribesToAnyRef reports whether the region subscribes to one of a rollout's refs. Items are the refs that
@@ -43,20 +53,18 @@ func (r *Region) subscribesToAnyRef(rollout *catalogv1.Rollout) bool {
 	return false
 }
 
-// limitRolloutReasons limits the reason of a rollout, and that of its rollback. A rollout and each of its waves
-// store their reason twice: Reason is the text, and Why is its structured form.
-func (r *Region) limitRolloutReasons(rollout *catalogv1.Rollout) {
+// limitRolloutReason limits the reason of a rollout. A rollout and each of its waves store their reason twice:
+// Reason is the text, and Why is its structured form.
+func (r *Region) limitRolloutReason(rollout *catalogv1.Rollout) {
+	fullReason := rollout.Reason
 	rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
 
-	// Why is nil if the reason was cut, or belonged to a wave of other regions. If a group of the region has
-	// failed, name that failure instead.
-	if g := failedGroup(rollout); g != nil && rollout.Why == nil {
+	// Why is nil if the reason belonged to a wave of other regions. If the reason is not whole, and a group of the
+	// region has failed, name that failure instead.
+	isIncomplete := rollout.Why == nil || rollout.Reason != fullReason
+	if g := failedGroup(rollout); g != nil && isIncomplete {
 		why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
 		rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
-	}
-
-	if rollback := rollout.Undone; rollback != nil {
-		rollback.Reason, _ = r.limitReason(rollback.Reason, nil /* why */)
 	}
 }
 
@@ -82,8 +90,7 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 		plan.Patterns = nil
 		plan.MatchLabels = nil
 
-		isInWave := func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i }
-		includesRegion := len(plan.Groups) > 0 || slices.ContainsFunc(rollout.Groups, isInWave)
+		includesRegion := r.isInWave(rollout, i)
 		isPlanned = isPlanned || includesRegion
 
 		// The rollout has no state for this wave of the plan, so nothing else needs to be removed.
@@ -97,6 +104,12 @@ func (r *Region) limitWaves(rollout *catalogv1.Rollout) (isPlanned bool) {
 		}
 	}
 	return isPlanned
+}
+
+// isInWave reports whether the wave at index i of a rollout's plan includes a group of the region.
+func (r *Region) isInWave(rollout *catalogv1.Rollout, i int) bool {
+	isOwnMember := func(g *catalogv1.RolloutGroup) bool { return int(g.GetWave()) == i && r.includes(g.GetGroup()) }
+	return slices.ContainsFunc(rollout.Plan.Waves[i].Groups, r.includes) || slices.ContainsFunc(rollout.Groups, isOwnMember)
 }
 
 // hideWave removes the gates and the reason of a wave that has only groups of other regions. The wave keeps its
@@ -117,15 +130,6 @@ func hideWave(rollout *catalogv1.Rollout, i int) {
 		rollout.Reason = ""
 		rollout.Why = nil
 	}
-}
-
-// limitReason cuts the text of a reason after the first mention of another region, because the rest contains
-// details about that region. why is the structured form of the same reason. It is dropped if the text is cut.
-func (r *Region) limitReason(text string, why *catalogv1.Reason) (string, *catalogv1.Reason) {
-	if start, _, namesOther := strings.Cut(r.Redact(text), Hidden); namesOther {
-		return start + Hidden, nil
-	}
-	return text, why
 }
 
 // limitRegional removes the groups outside the region from each rollout, in place, and drops the rollouts that

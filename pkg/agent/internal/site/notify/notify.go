@@ -64,12 +64,24 @@ func (t *Targets) Run(ctx context.Context) {
 	running.Wait()
 }
 
-// AddStep queues a step of a rollout for the targets that cover one of the rollout's groups. If the message is
-// empty, chats do not get the step.
-func (t *Targets) AddStep(e Event, message Message, groups []string) {
+// Step contains the two forms in which a step of a rollout is sent.
+type Step struct {
+	Event Event
+	// Message is empty if chats do not get the step.
+	Message Message
+}
+
+// AddStep queues a step of a rollout for the targets that cover one of the rollout's groups.
+//
+// stepFor returns the step as the region with the given top group may see it, or nil if the step does not concern
+// that region. top is empty for a target that covers all groups.
+func (t *Targets) AddStep(groups []string, stepFor func(top string) *Step) {
 	for _, n := range t.notifiers {
-		if n.subscribesToRollouts() && n.coversAny(groups) {
-			n.add(notice{event: t.withCommonFields(e), message: message.render(n.translations)})
+		if !n.subscribesToRollouts() || !n.coversAny(groups) {
+			continue
+		}
+		if step := stepFor(n.target.Group); step != nil {
+			n.add(notice{event: t.withCommonFields(step.Event), message: step.Message.render(n.translations)})
 		}
 	}
 }

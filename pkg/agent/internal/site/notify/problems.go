@@ -7,6 +7,9 @@ import (
 
 	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/region"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // Problem is a notification that a problem has lasted long enough to be reported, or that it has ended. It is
@@ -71,11 +74,11 @@ func (n *notifier) getsProblem(p Problem) bool {
 }
 
 // AddProblems queues notifications about problems. A web service gets one event for each problem, and a chat
-// gets one message for each cause.
-func (t *Targets) AddProblems(problems []Problem, names Names) {
+// gets one message for each cause. snap is the catalog that lists the groups of each region.
+func (t *Targets) AddProblems(problems []Problem, names Names, snap *catalog.Snapshot) {
 	for _, n := range t.notifiers {
 		var notices []notice
-		selected := n.selectFrom(problems)
+		selected := n.selectFrom(problems, snap)
 		if n.isChat() {
 			for _, similar := range groupByCause(selected) {
 				notices = append(notices, notice{
@@ -94,15 +97,30 @@ func (t *Targets) AddProblems(problems []Problem, names Names) {
 }
 
 // selectFrom returns the problems that the target gets. It removes the affected groups that are outside the
-// target's region.
-func (n *notifier) selectFrom(problems []Problem) (selected []Problem) {
+// target's region, and what the problem of a rollout says about them.
+func (n *notifier) selectFrom(problems []Problem, snap *catalog.Snapshot) (selected []Problem) {
 	for _, p := range problems {
-		if n.getsProblem(p) {
-			p.Affected = slices.DeleteFunc(slices.Clone(p.Affected), func(group string) bool { return !n.covers(group) })
-			selected = append(selected, p)
+		if !n.getsProblem(p) {
+			continue
 		}
+
+		p.Affected = slices.DeleteFunc(slices.Clone(p.Affected), func(group string) bool { return !n.covers(group) })
+		if n.target.Group != "" && p.Subject.Rollout != "" {
+			p = p.limitedTo(region.New(snap, n.covers))
+		}
+		selected = append(selected, p)
 	}
 	return selected
+}
+
+// limitedTo returns the problem with its texts as a region may see them.
+func (p Problem) limitedTo(r *region.Region) Problem {
+	p.Listed.Summary = r.LimitSentence(sentence.Of(p.Summary, p.Listed.Summary))
+	p.Summary = p.Listed.Summary.GetText()
+
+	p.Listed.Fix = r.LimitSentence(sentence.Of(p.Fix, p.Listed.Fix))
+	p.Fix = p.Listed.Fix.GetText()
+	return p
 }
 
 // groupByCause divides problems into lists, so that the problems of each list can share a message.

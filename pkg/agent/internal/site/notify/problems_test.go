@@ -13,6 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fanout-io/fanout/internal/domain/problem"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/storedtext"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -43,8 +46,8 @@ func TestTargets_WhoGetsWhat(t *testing.T) {
 		{About: "all", Group: "hq/hn"}:    nil,
 	} {
 		targets := openTargets(t, values{}, to)
-		targets.AddStep(Event{ID: "1", Subject: "step"}, nil, []string{"hq/gd/fs"})
-		targets.AddProblems([]Problem{outage("hq/gd", "hq/gd/fs", "hq/gd/sz"), outage("hq/gdx"), paused}, nil)
+		targets.AddStep([]string{"hq/gd/fs"}, func(string) *Step { return &Step{Event: Event{ID: "1", Subject: "step"}} })
+		targets.AddProblems([]Problem{outage("hq/gd", "hq/gd/fs", "hq/gd/sz"), outage("hq/gdx"), paused}, nil, nil)
 		var got []string
 		for _, x := range targets.notifiers[0].queue {
 			got = append(got, x.event.Subject)
@@ -59,8 +62,8 @@ func TestTargets_WhoGetsWhat(t *testing.T) {
 func TestTargets_KeepProblems(t *testing.T) {
 	stored, to := values{}, config.Notify{About: "all"}
 	before := openTargets(t, stored, to)
-	before.AddStep(Event{ID: "step"}, nil, nil)
-	before.AddProblems([]Problem{outage("hq/gd")}, nil)
+	before.AddStep(nil, func(string) *Step { return &Step{Event: Event{ID: "step"}} })
+	before.AddProblems([]Problem{outage("hq/gd")}, nil, nil)
 	before.EndTerm()
 	for _, targets := range []*Targets{before, openTargets(t, stored, to)} {
 		queue := targets.notifiers[0].queue
@@ -84,7 +87,7 @@ func TestTargets_OneMessageForEachCause(t *testing.T) {
 		news = append(news, outage(fmt.Sprint("hq/", i)))
 	}
 	targets := openTargets(t, values{}, config.Notify{About: "problems", Format: "slack"})
-	targets.AddProblems(news, nil)
+	targets.AddProblems(news, nil, nil)
 	var got []string
 	for _, x := range targets.notifiers[0].queue {
 		got = append(got, strings.ReplaceAll(x.message, back.Start.Format(" MST"), " ZONE"))
@@ -113,7 +116,7 @@ func TestMessage_Chinese(t *testing.T) {
 	targets := openTargets(t, values{}, config.Notify{About: "problems", Format: "slack", Language: "zh"})
 	p := outage("hq/gd")
 	p.Fix = ""
-	targets.AddProblems([]Problem{p}, Names{"hq/gd": "广东"})
+	targets.AddProblems([]Problem{p}, Names{"hq/gd": "广东"}, nil)
 	rest := targets.notifiers[0].queue[0].message
 	for _, want := range []string{"fanoutctl status", "fanout", "unreachable", "广东 (hq/gd)", localTime(p.Start)} {
 		if !strings.Contains(rest, want) {
@@ -123,5 +126,23 @@ func TestMessage_Chinese(t *testing.T) {
 	}
 	if regexp.MustCompile(`[a-z]{5}`).MatchString(rest) {
 		t.Errorf("English is left in %q", rest)
+	}
+}
+
+// TestTargets_ProblemOfRollout: a problem that affects two regions tells neither of them about the other.
+func TestTargets_ProblemOfRollout(t *testing.T) {
+	reason := storedtext.About("hq/hn", storedtext.Colon(storedtext.Value("hq/hn"), storedtext.Quote("east is silent")))
+	p := Problem{
+		Subject:  problem.Subject{Group: "hq", Rollout: "r1"},
+		Summary:  reason.Text,
+		Affected: []string{"hq/hn", "hq/gd"},
+		Listed:   problem.Problem{Summary: sentence.Stored(reason.Text, reason)},
+	}
+
+	for group, want := range map[string]string{"": reason.Text, "hq/hn": reason.Text, "hq/gd": "[another region]"} {
+		n := openTargets(t, values{}, config.Notify{About: "all", Group: group}).notifiers[0]
+		if got := n.selectFrom([]Problem{p}, catalog.New().Snapshot()); len(got) != 1 || got[0].Summary != want {
+			t.Errorf("the region %q gets %+v, want the summary %q", group, got, want)
+		}
 	}
 }
