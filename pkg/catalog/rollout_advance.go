@@ -112,7 +112,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 		e.afterEnd(rollout, covered)
 	case rollout.Phase != RolloutPaused && rollout.Phase != RolloutRollingBack:
 		rollout.Phase = a.phaseFromWave()
-		a.explainHold()
+		a.explainWhyNoGroupStarts()
 	}
 }
 
@@ -176,15 +176,20 @@ func (a *advancer) applyTransition() (anyChanged bool) {
 
 // finish ends a rollout whose waves have all closed, unless it must still wait for a deferred group.
 func (a *advancer) finish() (changed bool) {
-	if a.checksEachGroup() && a.failEarlierWave() {
-		return true
-	}
-	if !a.releaseToDeferred() {
-		return false
+	if a.hasContinuousChecks() {
+		if a.failEarlierWave() {
+			return true
+		}
+		if !a.releaseToDeferred() {
+			return false
+		}
 	}
 
 	for _, g := range a.rollout.Groups {
-		g.Awaited = g.Awaited && !g.Doubted
+		// No group is left to start, so the rollout no longer waits for a doubted one.
+		if g.Doubted {
+			g.Awaited = false
+		}
 	}
 	a.endRollout(a.rollout, RolloutSucceeded, nil /* reason */)
 	a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_SUCCEEDED, storedtext.State(RolloutSucceeded))
@@ -229,8 +234,8 @@ func (a *advancer) isInWindow() bool {
 type wavePass struct {
 	// mayRelease is true if the wave has no window, or if its window is open.
 	mayRelease bool
-	// isInDoubt is true if an earlier wave, or a bad answer to a check, keeps the rollout from starting groups.
-	isInDoubt bool
+	// mayStart is the result of mayStartGroups.
+	mayStart bool
 	// hasBaselines is true if the wave's baselines are measured, or if it needs none.
 	hasBaselines bool
 	// runningGroups is the number of groups that count against the plan's MaxConcurrent.
@@ -260,7 +265,7 @@ func (a *advancer) runWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (c
 	awaitsCanaries := a.awaitCanaries()
 	pass := &wavePass{
 		mayRelease:    plan.Window == nil || a.isInWindow(),
-		isInDoubt:     a.isInDoubt() || a.badAnswerReason() != nil,
+		mayStart:      a.mayStartGroups(),
 		hasBaselines:  a.hasMeasuredBaselines(wave, plan),
 		runningGroups: a.countRunning(),
 		mustWait:      awaitsCanaries,
@@ -303,7 +308,7 @@ func (a *advancer) releaseIfReady(group *catalogv1.RolloutGroup, plan *catalogv1
 	isAway := a.isAway(group)
 	hasContent := group.Phase == GroupStaged
 	canBeSkipped := isAway && plan.OnOffline == OnOfflineSkip
-	canBeDeferred := canBeSkipped && a.checksEachGroup() && a.isAbsent(group)
+	canBeDeferred := canBeSkipped && a.hasContinuousChecks() && a.isFullyAway(group)
 
 	if otherID := a.waitsFor[group.Group]; otherID != "" && !canBeDeferred {
 		// Another rollout must reach the group first, and only then does the group's deadline begin.
@@ -325,14 +330,14 @@ func (a *advancer) releaseIfReady(group *catalogv1.RolloutGroup, plan *catalogv1
 	switch {
 	case !isReady, !pass.mayRelease:
 		pass.mustWait = true
-	case pass.isInDoubt && !canBeDeferred:
+	case !pass.mayStart && !canBeDeferred:
 		group.Waited = nil // The group is ready, so the wait must not count against its deadline.
 		pass.mustWait = true
 	case !pass.hasBaselines:
 		pass.mustMeasure = true
 		pass.mustWait = true
 	case canBeSkipped:
-		a.passOver(group)
+		a.passOver(group, canBeDeferred)
 		pass.releasedAny = true
 	case pass.runningGroups >= int(plan.MaxConcurrent):
 		pass.mustWait = true
@@ -533,7 +538,7 @@ func (a *advancer) failGroup(g *catalogv1.RolloutGroup, reason *storedtext.Text)
 	a.setGroupState(g, GroupFailed, reason)
 	// Counted is set only once this failure has paused the rollout: see failWave.
 	g.Counted = false
-	g.FailedInPause = a.checksEachGroup() && a.rollout.Phase == RolloutPaused
+	g.FailedInPause = a.hasContinuousChecks() && a.rollout.Phase == RolloutPaused
 
 	failure := withDetail(storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
 	a.warn(a.rollout, storedtext.About(g.Group, failure))
@@ -668,7 +673,7 @@ func (a *advancer) addToRelease(g *catalogv1.RolloutGroup) {
 	}
 
 	// A deferred group keeps the soak with which it has followed its wave: see keepUpWhileAway.
-	if wasReleasedTo(g) || !a.checksEachGroup() {
+	if wasReleasedTo(g) || !a.hasContinuousChecks() {
 		g.Soaked = nil
 	}
 	g.SoakRestarts = 0

@@ -47,16 +47,21 @@ func gateOfPlan(r *catalogv1.Rollout, wave int, g *catalogv1.RolloutGate) *catal
 	return gateOfWave(r.Plan.Waves[wave], g)
 }
 
+// plannedGates returns the list of a wave's plan that has the gate with the state g.
+func plannedGates(plan *catalogv1.Wave, g *catalogv1.RolloutGate) []*catalogv1.Gate {
+	switch {
+	case g.GetDuring():
+		return plan.GetDuring()
+	case g.GetAfter():
+		return plan.GetAfter()
+	}
+	return plan.GetBefore()
+}
+
 // gateOfWave returns the definition of a gate, given the plan of its wave and its state g. It returns nil if
 // the wave has no such gate.
 func gateOfWave(plan *catalogv1.Wave, g *catalogv1.RolloutGate) *catalogv1.Gate {
-	gates := plan.GetBefore()
-	switch {
-	case g.GetDuring():
-		gates = plan.GetDuring()
-	case g.GetAfter():
-		gates = plan.GetAfter()
-	}
+	gates := plannedGates(plan, g)
 	if int(g.GetIndex()) >= len(gates) {
 		return nil
 	}

@@ -298,7 +298,7 @@ func (e *edit) closeWaves(r *catalogv1.Rollout, reason *storedtext.Text) {
 	earlierWaveFailed := false
 	for _, w := range r.Waves {
 		// Only failWave gives a reason to a wave that has succeeded.
-		failedLate := w.Phase == WaveSucceeded && w.Reason != "" && e.checksEachGroup()
+		failedLate := w.Phase == WaveSucceeded && w.Reason != "" && e.hasContinuousChecks()
 		switch {
 		case failedLate:
 			w.Phase = WaveFailed

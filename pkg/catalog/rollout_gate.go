@@ -10,7 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
-// A gate is an approval or a check before or after a wave. The simplest check passes when its URL answers with
+// A gate is an approval or a check before, during or after a wave. The simplest check passes when its URL answers with
 // a 2xx status. This file has the checks with conditions, which need a number of answers and tolerate some bad
 // ones.
 //

@@ -98,8 +98,7 @@ func (currentRules) releaseToLateGroups(a *advancer) {
 	if !TakesIn(a.rollout) {
 		return
 	}
-	isHeld := a.isInDoubt() || a.badAnswerReason() != nil
-	if isHeld && !Ended(a.rollout) {
+	if !a.mayStartGroups() && !Ended(a.rollout) {
 		return
 	}
 

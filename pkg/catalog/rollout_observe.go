@@ -77,7 +77,7 @@ func (e *edit) applyObservation(rollout *catalogv1.Rollout, report *catalogv1.Ob
 		e.addGroupTime(rollout, elapsed)
 		e.addWaveTime(rollout, report.Check, elapsed)
 		addGroupSoaks(rollout, elapsed, observed.observedGroups)
-	case !e.checksEachGroup():
+	case !e.hasContinuousChecks():
 		// At the older feature levels, a pause does not stop the deadlines of groups that have the release.
 		e.addGroupTime(rollout, elapsed)
 	}
@@ -166,18 +166,18 @@ func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 
 // DeadlineCounts reports whether time counts against a group's deadline now. It counts:
 //
-//   - from the opening of the group's wave until its content has arrived;
+//   - from the opening of the group's wave until its content has arrived, unless the rollout is paused;
 //   - from its release until it has the images;
 //   - during a rollback, until it has its earlier images again.
 //
-// It does not count during a pause, while a budget stops the group's content, or while the group is a canary that
-// its wave awaits.
+// It does not count while a budget stops the group's content, or while the group is a canary that its wave awaits.
+// From feature level 12 on, the catalog counts no time at all during a pause, whatever this function reports.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
-	return r.GetPhase() != RolloutPaused && deadlineCounts(r, g, ObstacleOf(g))
+	return deadlineCounts(r, g, ObstacleOf(g))
 }
 
-// deadlineCounts is like DeadlineCounts, but leaves to its caller what depends on the feature level: the source of
-// the group's blocker, and the effect of a pause on a group that has the release.
+// deadlineCounts is like DeadlineCounts, but takes the group's blocker as a parameter, since its source
+// depends on the feature level.
 func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker catalogv1.Obstacle) bool {
 	if blocker == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false

@@ -20,18 +20,17 @@ import (
 // No group starts while an earlier wave is "in doubt": its groups had passed, but the release is no longer healthy
 // there. That is no failure yet, so the rollout waits for health, for a failure, or for a person to skip them.
 
-// checksEachGroup reports whether the rules of this file apply at the command's feature level.
-func (e *edit) checksEachGroup() bool { return e.machine.level >= feature.ContinuousChecks }
+// hasContinuousChecks reports whether the command has the feature level ContinuousChecks.
+func (e *edit) hasContinuousChecks() bool { return e.machine.level >= feature.ContinuousChecks }
 
-// isAbsent reports whether a group was just observed to have no site that can take the release.
-func (a *advancer) isAbsent(g *catalogv1.RolloutGroup) bool {
+// isFullyAway reports whether a group was just observed to have no site that can take the release.
+func (a *advancer) isFullyAway(g *catalogv1.RolloutGroup) bool {
 	return a.isAway(g) && !a.observationOf(g).GetPartlyOffline()
 }
 
 // passOver lets a wave continue without a group that is offline or frozen. If some sites of the group are online,
 // it gets the release now, so that they do not wait for the others. Otherwise it is deferred.
-func (a *advancer) passOver(g *catalogv1.RolloutGroup) {
-	isDeferred := a.checksEachGroup() && a.isAbsent(g)
+func (a *advancer) passOver(g *catalogv1.RolloutGroup, isDeferred bool) {
 	if !isDeferred {
 		a.addToRelease(g)
 	}
@@ -55,16 +54,12 @@ func (a *advancer) observeDeferred(g *catalogv1.RolloutGroup, o *catalogv1.Obser
 // has finished releasing. The group has joined late, or has gone away again before the rollout could start it.
 func (a *advancer) missesItsWave(g *catalogv1.RolloutGroup) bool {
 	movesForward := !Ended(a.rollout) && !isRollingBack(a.rollout)
-	return a.checksEachGroup() && movesForward && a.isAbsent(g) && a.hasFinishedReleasing(g.Wave)
+	return a.hasContinuousChecks() && movesForward && a.isFullyAway(g) && a.hasFinishedReleasing(g.Wave)
 }
 
 // releaseToDeferred gives the release to all deferred groups, as the last step before the rollout succeeds. It
 // does nothing and returns false if a group that lacks the release may not get it yet.
 func (a *advancer) releaseToDeferred() (done bool) {
-	if !a.checksEachGroup() {
-		return true
-	}
-
 	for _, g := range a.rollout.Groups {
 		if !running.IsDeferred(g) && !awaitsRelease(g) {
 			continue
@@ -91,20 +86,24 @@ func (a *advancer) releaseToDeferred() (done bool) {
 //
 // Silence changes nothing. A group that merely sleeps raises no doubt, and going to sleep does not remove one.
 func (a *advancer) noteDoubt(g *catalogv1.RolloutGroup, health *catalogv1.Running) {
-	if !a.checksEachGroup() || !running.AwaitsHealth(a.rollout, g) {
+	if !a.hasContinuousChecks() || !running.AwaitsHealth(a.rollout, g) {
 		return
 	}
 
 	hadPassed := g.Phase == GroupSucceeded || isHealthyTester(g)
 	switch {
 	case g.Phase == GroupFailed:
-		// A pod that keeps crashing looks healthy now and then.
+		// The doubt stays, since a pod that keeps crashing looks healthy now and then.
 	case health == nil, running.IsDone(health.State):
 		g.Doubted = false
 	case health.State != running.Unknown && hadPassed:
 		g.Doubted = true
 	}
 }
+
+// mayStartGroups reports whether neither an earlier wave nor a bad answer to a check keeps the rollout from
+// starting further groups.
+func (a *advancer) mayStartGroups() bool { return !a.isInDoubt() && a.badAnswerReason() == nil }
 
 // isInDoubt reports whether an earlier wave keeps the rollout from starting further groups.
 func (a *advancer) isInDoubt() bool { return len(a.groupsInDoubt()) > 0 }
@@ -137,10 +136,10 @@ func (a *advancer) groupsInDoubt() []*catalogv1.RolloutGroup {
 	return nil
 }
 
-// explainHold gives a rollout the reason why it may start no group, or clears that reason. It marks the groups in
+// explainWhyNoGroupStarts gives a rollout the reason why it may start no group, or clears that reason. It marks the groups in
 // doubt as awaited as soon as the doubt arises, so that a person can look before the next wave is due.
-func (a *advancer) explainHold() {
-	if !a.checksEachGroup() {
+func (a *advancer) explainWhyNoGroupStarts() {
+	if !a.hasContinuousChecks() {
 		return
 	}
 
@@ -161,7 +160,7 @@ func (a *advancer) explainHold() {
 	case slices.ContainsFunc(a.rollout.Groups, (*catalogv1.RolloutGroup).GetAwaited):
 		// The open wave waits for a canary, and markAwaited has given the reason.
 	case int(a.rollout.Wave) == len(a.rollout.Waves):
-		// The rollout waits for a hotfix, and releaseToDeferred has given the reason.
+		// The rollout waits for another rollout, and releaseToDeferred has given the reason.
 	default:
 		a.rollout.Reason, a.rollout.Why = a.textFields(a.badAnswerReason(), maxText)
 	}

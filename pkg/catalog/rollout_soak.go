@@ -122,7 +122,7 @@ func (a *advancer) isInMidSoak(group *catalogv1.RolloutGroup) bool {
 func (a *advancer) restartSoak(group *catalogv1.RolloutGroup, reason string) (hasFailed bool) {
 	group.Soaked = nil
 	// A pause can be of any length, so the losses in it do not count against the limit.
-	if !a.checksEachGroup() || a.rollout.Phase != RolloutPaused {
+	if !a.hasContinuousChecks() || a.rollout.Phase != RolloutPaused {
 		group.SoakRestarts++
 	}
 

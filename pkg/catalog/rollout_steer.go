@@ -147,7 +147,7 @@ func (a *advancer) steerResume() *Refusal {
 		return nil
 	}
 
-	if a.checksEachGroup() {
+	if a.hasContinuousChecks() {
 		// An earlier wave has a reason only if its late failures have paused the rollout, and these are accepted now.
 		for _, earlier := range rollout.Waves[:rollout.Wave] {
 			earlier.Reason = ""
@@ -241,7 +241,8 @@ func (a *advancer) steerGroup(steer *catalogv1.SteerRollout) *Refusal {
 
 // skipGroup lets the rollout continue without a group. reason is the operator's explanation.
 func (a *advancer) skipGroup(group *catalogv1.RolloutGroup, reason string) *Refusal {
-	// A group that has succeeded can be skipped only if it is Awaited: the rollout waits for it to test the release.
+	// A group that has succeeded can be skipped only if it is Awaited: the rollout waits for it to test the release,
+	// or to become healthy again.
 	switch {
 	case group.Phase == GroupSkipped:
 		return refuse(ErrUnchanged, "%s is skipped", group.Group)

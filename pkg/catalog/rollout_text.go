@@ -18,7 +18,7 @@ func (e *edit) textFields(t *storedtext.Text, n int) (string, *storedtext.Text) 
 	if e.machine.level < feature.TextIDs {
 		return clip(t.GetText(), n), nil
 	}
-	if e.machine.level < feature.ContinuousChecks {
+	if !e.hasContinuousChecks() {
 		t = storedtext.WithoutGroups(t)
 	}
 	return storedtext.Fields(clip(t.GetText(), n), t)

@@ -383,16 +383,10 @@ func validateRolloutWave(where string, wave *catalogv1.RolloutWave, plan *catalo
 
 // validateRolloutGate checks the state of a gate against the plan of its wave.
 func validateRolloutGate(where string, gate *catalogv1.RolloutGate, plan *catalogv1.Wave) *Refusal {
-	plannedGates := plan.Before
-	switch {
-	case gate.GetDuring():
-		plannedGates = plan.During
-	case gate.GetAfter():
-		plannedGates = plan.After
-	}
-	if int(gate.GetIndex()) >= len(plannedGates) || !slices.Contains(gateResults, gate.Result) {
+	planned := plannedGates(plan, gate)
+	if int(gate.GetIndex()) >= len(planned) || !slices.Contains(gateResults, gate.Result) {
 		return refuse(ErrInvalid, "%s: wave %s: gate %d of %d, %s", where, quote(plan.Name), gate.GetIndex(),
-			len(plannedGates), quote(gate.GetResult()))
+			len(planned), quote(gate.GetResult()))
 	}
 
 	if err := validateText(gate.By, gate.Detail, gate.Skipped); err != nil {

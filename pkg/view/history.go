@@ -113,10 +113,15 @@ const maxSeparateEpisodes = 2
 // the cursor counts the starts and ends in each episode. For example, a problem that began, ended and began
 // again has the count 3. If the next response gives 4, only an end is new.
 type HistoryCursor struct {
-	// transitions has, for each episode of the previous response, how often its problem had started or ended.
-	transitions map[episodeKey]uint32
-	// wasAllowed is true for the episodes of the previous response that were allowed outages.
-	wasAllowed map[episodeKey]bool
+	// seen has the episodes of the previous response.
+	seen map[episodeKey]seenEpisode
+}
+
+// seenEpisode is what a cursor remembers of an episode.
+type seenEpisode struct {
+	// transitions is how often the problem had started or ended.
+	transitions     uint32
+	isAllowedOutage bool
 }
 
 // episodeKey identifies an episode. The number alone is not enough, because a new leader reuses the number of
@@ -130,19 +135,17 @@ type episodeKey struct {
 // oldest first. It advances the cursor, so that resp is the previous response of the next call.
 func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 	// Count the starts and ends of each episode, and compare with the previous response to find the changed ones.
-	transitions := map[episodeKey]uint32{}
-	isAllowed := map[episodeKey]bool{}
+	seen := map[episodeKey]seenEpisode{}
 	startedByProblem := map[string][]Episode{}
 	for _, stored := range resp.GetEpisodes() {
 		episode := episodeOf(stored, resp)
 		key := episodeKey{number: stored.GetNumber(), problem: stored.GetProblem()}
 		currentCount := episode.countTransitions()
-		transitions[key] = currentCount
-		isAllowed[key] = episode.isAllowedOutage()
+		seen[key] = seenEpisode{transitions: currentCount, isAllowedOutage: episode.isAllowedOutage()}
 
-		previousCount := c.transitions[key]
+		previousCount := c.seen[key].transitions
 		switch {
-		case c.wasAllowed[key] && !isAllowed[key]:
+		case c.seen[key].isAllowedOutage && !episode.isAllowedOutage():
 			// The outage has lasted too long, so its start is repeated as a warning.
 			startedByProblem[episode.ID] = append(startedByProblem[episode.ID], episode)
 		case previousCount == currentCount: // The episode has not changed.
@@ -154,8 +157,7 @@ func (c *HistoryCursor) Events(resp *adminv1.EpisodesResponse) (out []Event) {
 			startedByProblem[episode.ID] = append(startedByProblem[episode.ID], episode)
 		}
 	}
-	c.transitions = transitions
-	c.wasAllowed = isAllowed
+	c.seen = seen
 
 	for _, episodes := range startedByProblem {
 		out = append(out, eventsOfStarted(episodes, resp.GetSite())...)

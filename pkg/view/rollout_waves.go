@@ -82,7 +82,7 @@ type RolloutGroup struct {
 	isFrozen bool // a freeze keeps the rollout from changing the group
 }
 
-// RolloutGate is an approval or an automatic check before or after a wave.
+// RolloutGate is an approval or an automatic check before, during or after a wave.
 type RolloutGate struct {
 	// When is "before", "during" or "after".
 	When string `json:"when"`

@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -75,6 +76,11 @@ func (p *progress) neededProposal(
 
 	if p.hasNewsForRunning(r, observation, o.monotonic) {
 		return proposeAll
+	}
+
+	clocksAreStopped := r.GetPhase() == catalog.RolloutPaused && o.snap.Level() >= feature.ContinuousChecks
+	if clocksAreStopped {
+		return proposeNothing
 	}
 	isCheckRunning := p.cancelAttempt != nil
 	return proposalForElapsed(r, observation.GetElapsed().AsDuration(), isCheckRunning)

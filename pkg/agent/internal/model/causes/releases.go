@@ -157,7 +157,7 @@ func describeRollback(r *catalogv1.Rollout) *sentence.Sentence {
 		s = sentence.New("rolled-back-at", "rolled back by %s at %s", u.GetBy(), formatTime(u.GetAt().AsTime()))
 	}
 
-	// An automatic rollback has the same reason as its rollout, which also knows the group that it is about.
+	// A rollback stores only English text. If it was automatic, the rollout's Why is the structured form of that text.
 	return sentence.Detailed(s, sentence.Stored(u.GetReason(), r.GetWhy()))
 }
 

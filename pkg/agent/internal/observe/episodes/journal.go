@@ -297,7 +297,7 @@ func (j *journal) startOf(p problem.Problem, e *episode, now time.Time) time.Tim
 // observe notes that a problem exists now, and reports whether it has recorded the beginning of an occurrence, or
 // that an outage is no longer allowed. e is a fresh result of newEpisode, which observe completes. start is used
 // only if the problem is new or has returned.
-func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
+func (j *journal) observe(e *episode, start, now time.Time) (mustAnnounce bool) {
 	tracked := j.recent[e.GetProblem()]
 	if tracked == nil || tracked.isOver(start) {
 		tracked = &trackedProblem{}

@@ -30,7 +30,8 @@ func (r *Region) limitRollouts(list []*catalogv1.Rollout) (kept []*catalogv1.Rol
 // limitRollout removes the steps of a rollout and the details about other regions, in place. isPlanned is true if
 // any wave includes the region.
 func (r *Region) limitRollout(rollout *catalogv1.Rollout) (isPlanned bool) {
-	// An automatic rollback has the same reason as its rollout, so this must precede any change of that one.
+	// A rollback stores only English text. If it was automatic, the rollout's Why is the structured form of that text.
+	// So limit it before Why changes.
 	if rollback := rollout.Undone; rollback != nil {
 		rollback.Reason, _ = r.limitReason(rollback.Reason, rollout.Why)
 	}
