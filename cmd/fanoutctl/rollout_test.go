@@ -108,7 +108,7 @@ func TestRollout_Steer(t *testing.T) {
 	}
 	for args, want := range map[string]*adminv1.SteerRolloutRequest{
 		"pause X --reason why":      {Id: "X", Verb: "pause", Reason: "why"},
-		"resume X":                  {Id: "X", Verb: "resume"},
+		"resume 7f3a9c2e4b":         {Id: "7f3a9c2e4b", Verb: "resume"},
 		"approve X --yes":           {Id: "X", Verb: "approve"},
 		"reject X --reason bad":     {Id: "X", Verb: "reject", Reason: "bad"},
 		"skip X hq/a":               {Id: "X", Verb: "skip", Group: "hq/a"},
