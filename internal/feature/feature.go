@@ -95,7 +95,7 @@ const (
 	// NothingToStage means that a group does not count as a canary if it had no images to receive.
 	NothingToStage = 11
 
-	// WaveFailureCause adds the cause of the first failed group to the reason of a failed wave.
+	// WaveFailureCause adds the causes of the first failed groups to the reason of a failed wave.
 	WaveFailureCause = 12
 	// ContinuousChecks makes a rollout decide about each group when that group can take the release, stop all
 	// its clocks during a pause, and repeat checks during a wave. Its reasons carry the group that they are about.

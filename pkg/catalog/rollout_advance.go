@@ -446,7 +446,8 @@ func (a *advancer) passGates(wave *catalogv1.RolloutWave, list []*catalogv1.Gate
 				// images.
 				onFailure = OnFailureAbort
 			}
-			return false, a.failWave(a.rollout.Wave, onFailure, gateReason(gate, gateState))
+			reason := aboutCurrentWave(a.rollout, gateReason(gate, gateState))
+			return false, a.failWave(a.rollout.Wave, onFailure, reason)
 		}
 
 		// The gate is still waiting.
@@ -561,20 +562,7 @@ func (a *advancer) tooManyFailures(wave uint32) (reason *storedtext.Text, tooMan
 
 // failedGroupsReason describes that too many groups of a wave have failed. failed has their paths.
 func (a *advancer) failedGroupsReason(failed []string, plan *catalogv1.Wave) *storedtext.Text {
-	const maxNamed = 3
-	names := strings.Join(failed[:min(maxNamed, len(failed))], ", ")
-	if len(failed) > maxNamed {
-		names += ", …"
-	}
-	list := storedtext.Value(names)
-
-	// Include the reason of the first failed group. A rollback or a late success will overwrite the group's own
-	// copy of it.
-	if plan.AwaitHealthy || a.machine.level >= feature.WaveFailureCause {
-		list = storedtext.New("colon", "%s: %s", list, storedtext.Of(groupOf(a.rollout, failed[0])))
-	}
-	list = storedtext.About(failed[0], list)
-
+	list := a.failedGroupsList(failed, plan)
 	switch {
 	case a.machine.level < feature.Lifecycle:
 		// The text is part of the replicated state, so it must equal the text that older members compute.
@@ -585,6 +573,36 @@ func (a *advancer) failedGroupsReason(failed []string, plan *catalogv1.Wave) *st
 	}
 	return storedtext.New("groups-failed", "%s groups failed, and the limit is %s: %s",
 		len(failed), plan.MaxFailures, list)
+}
+
+// failedGroupsList names the first of the failed groups with their reasons. A rollback or a late success will
+// overwrite a group's own copy of its reason.
+func (a *advancer) failedGroupsList(failed []string, plan *catalogv1.Wave) (list *storedtext.Text) {
+	const maxNamed = 3
+	named := failed[:min(maxNamed, len(failed))]
+
+	// At the older feature levels, at most the first group has its reason.
+	if a.machine.level < feature.WaveFailureCause {
+		names := strings.Join(named, ", ")
+		if len(failed) > maxNamed {
+			names += ", …"
+		}
+		if !plan.AwaitHealthy {
+			return storedtext.Value(names)
+		}
+		return storedtext.New("colon", "%s: %s", names, storedtext.Of(groupOf(a.rollout, failed[0])))
+	}
+
+	// Each group has a part of its own, so that its region can read that part.
+	for _, group := range named {
+		part := storedtext.About(group, storedtext.New("colon", "%s: %s", group, storedtext.Of(groupOf(a.rollout, group))))
+		if list == nil {
+			list = part
+		} else {
+			list = storedtext.New("join", "%s; %s", list, part)
+		}
+	}
+	return list
 }
 
 // failWave handles the failure of a wave. Depending on onFailure, it ends the rollout, rolls it back or pauses

@@ -145,7 +145,7 @@ func (a *advancer) passWithoutBaseline(gate *catalogv1.Gate, g *catalogv1.Rollou
 		g.By = measuringGate.By
 		g.Skipped = measuringGate.Skipped
 		g.Detail = "there is no baseline"
-		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED,
-			storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url))
+		what := storedtext.New("check-skipped", "check %s skipped: there is no baseline", check.Url)
+		a.addPlainStep(a.rollout, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, aboutCurrentWave(a.rollout, what))
 	}
 }

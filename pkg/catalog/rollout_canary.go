@@ -103,7 +103,9 @@ func (a *advancer) awaitCanaries() (mustWait bool) {
 // markAwaited marks the given groups as the ones that the open wave waits for, and explains that in the
 // rollout's reason. If awaited is empty, it clears the marks and the reason.
 func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
+	hadAwaited := false
 	for g := range a.groupsOf(a.rollout.Wave) {
+		hadAwaited = hadAwaited || g.Awaited
 		g.Awaited = false
 	}
 	if len(awaited) == 0 {
@@ -116,6 +118,9 @@ func (a *advancer) markAwaited(awaited []*catalogv1.RolloutGroup) {
 	}
 
 	wasWaiting := a.rollout.Reason != ""
+	if a.hasContinuousChecks() && !hadAwaited {
+		wasWaiting = false // The reason was about something else, such as the bad answer of a check.
+	}
 	a.explainWait(awaited[0], a.whyUntested(awaited), !wasWaiting)
 }
 

@@ -49,7 +49,8 @@ func (a *advancer) watchDuringGates(w *catalogv1.RolloutWave, plan *catalogv1.Wa
 
 	for _, g := range duringGates(w) {
 		if g.Result == GateFailed {
-			return a.failWave(a.rollout.Wave, plan.OnFailure, gateReason(gateOfWave(plan, g), g))
+			reason := aboutCurrentWave(a.rollout, gateReason(gateOfWave(plan, g), g))
+			return a.failWave(a.rollout.Wave, plan.OnFailure, reason)
 		}
 	}
 	return false
@@ -86,7 +87,8 @@ func (a *advancer) badAnswerReason() *storedtext.Text {
 		isBad := gate.Result == GateWaiting && lastVerdict(gate) == AnswerBad
 		if isBad && slices.ContainsFunc(a.rollout.Groups, keepsRunningRelease) {
 			check := gateOfPlan(a.rollout, int(a.rollout.Wave), gate).GetCheck()
-			return storedtext.New("waits-for-good-answer", "starts no group until check %s has a good answer again", check.GetUrl())
+			url := aboutCurrentWave(a.rollout, storedtext.Value(check.GetUrl()))
+			return storedtext.New("waits-for-good-answer", "starts no group until check %s has a good answer again", url)
 		}
 	}
 	return nil
@@ -175,7 +177,7 @@ func (e *edit) observeDuringGates(r *catalogv1.Rollout, attempt *catalogv1.Obser
 			gate.At = e.now()
 		case isSoakOver && isForThisGate && attempt.Answer.GetVerdict() == AnswerGood:
 			gate.Result = GatePassed
-			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, gate.Detail))
+			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(r, check, gate.Detail))
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (e *edit) countAnswer(
 		gate.Result = GateFailed
 	case gate.Good+gate.Bad >= max(1, check.Count):
 		gate.Result = GatePassed
-		e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, gate.Detail))
+		e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(r, check, gate.Detail))
 	}
 }
 

@@ -250,7 +250,7 @@ func (e *edit) tryCheck(r *catalogv1.Rollout, gate *catalogv1.RolloutGate, check
 			e.countAnswer(r, gate, check, attempt.Answer)
 		case attempt.Passed:
 			gate.Result = GatePassed
-			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(check, attempt.Detail))
+			e.addPlainStep(r, fanoutActor, catalogv1.RolloutStep_KIND_CHECKED, checkPassed(r, check, attempt.Detail))
 		}
 		if gate.Result != GateWaiting {
 			return

@@ -6,6 +6,7 @@ import (
 	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
 
@@ -46,8 +47,20 @@ func inWave(w *catalogv1.RolloutWave, what *storedtext.Text) *storedtext.Text {
 	return storedtext.New("in-wave", "wave %s: %s", w.Name, what)
 }
 
-func checkPassed(c *catalogv1.Check, detail string) *storedtext.Text {
-	return storedtext.New("check-passed", "check %s passed: %s", c.Url, storedtext.Quote(detail))
+func checkPassed(r *catalogv1.Rollout, c *catalogv1.Check, detail string) *storedtext.Text {
+	return aboutCurrentWave(r, storedtext.New("check-passed", "check %s passed: %s", c.Url, storedtext.Quote(detail)))
+}
+
+// aboutCurrentWave marks a text as being about the lowest group that contains the whole current wave. So a gate of
+// a wave in one region is no business of the others.
+func aboutCurrentWave(r *catalogv1.Rollout, t *storedtext.Text) *storedtext.Text {
+	var groups []string
+	for _, g := range r.Groups {
+		if g.Wave == r.Wave {
+			groups = append(groups, g.Group)
+		}
+	}
+	return storedtext.About(grouppath.Common(groups), t)
 }
 
 func supersededBy(id string) *storedtext.Text {

@@ -129,9 +129,12 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 // startTolerance is how long the agent of a group that may be offline can take to start without being an error.
 const startTolerance = time.Minute
 
-// IsStarting reports whether a site has reported that its agent is starting, and nothing else yet.
-func IsStarting(s *site) bool {
-	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == cause.Unheard
+// IsStarting reports whether a site has reported that its agent is starting, and nothing else yet. It reports false
+// for a start that has taken longer than startTolerance.
+func IsStarting(s *site, now time.Time) bool {
+	// The time comes from the site's clock, which may be ahead.
+	isRecent := now.Sub(s.GetSince().AsTime()).Abs() < startTolerance
+	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == cause.Unheard && isRecent
 }
 
 // downgradeAllowedStarts lowers the severity of a starting site to Advice if the setting maxOffline allows its
@@ -143,9 +146,7 @@ func (l *list) downgradeAllowedStarts() {
 		}
 
 		for _, s := range g.Members {
-			// The time comes from the site's clock, which may be ahead.
-			isRecent := l.now.Sub(s.GetSince().AsTime()).Abs() < startTolerance
-			if !IsStarting(s) || !isRecent {
+			if !IsStarting(s, *l.now) {
 				continue
 			}
 			if i, isListed := l.indexByID[siteStateProblem(s, g.Group).ID()]; isListed {

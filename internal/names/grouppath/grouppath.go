@@ -53,3 +53,18 @@ func Compare(a, b string) int {
 	}
 	return cmp.Compare(len(a), len(b))
 }
+
+// Common returns the lowest group that is, or is above, each of the given groups. It returns "" if there is none.
+func Common(groups []string) string {
+	if len(groups) == 0 {
+		return ""
+	}
+
+	common := groups[0]
+	for _, group := range groups[1:] {
+		for common != "" && !Within(group, common) {
+			common = Parent(common)
+		}
+	}
+	return common
+}

@@ -34,3 +34,16 @@ func TestCompare(t *testing.T) {
 		}
 	})
 }
+
+func TestCommon(t *testing.T) {
+	for want, groups := range map[string][]string{
+		"":         nil,
+		"hq":       {"hq/gd/sz", "hq/gdx"},
+		"hq/gd":    {"hq/gd/sz", "hq/gd", "hq/gd/gz"},
+		"hq/gd/sz": {"hq/gd/sz"},
+	} {
+		if got := Common(groups); got != want {
+			t.Errorf("Common(%q) = %q, want %q", groups, got, want)
+		}
+	}
+}

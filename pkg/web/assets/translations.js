@@ -94,6 +94,8 @@ export const translations = {
   "chat-aborted": ["已终止{0}；各分组保持当前的镜像"],
   "chat-affected": ["受影响的分组：{0}"],
   "another-region": ["[其他区域]"],
+  "needs-attention-in": ["{0} 在 {1} 需要处理"],
+  "waits-for-group": ["正在等待 {0}", "waits for %s"],
   "chat-all": ["所有分组均已完成"],
   "chat-all-except": ["所有分组均已完成，原本就有该镜像的除外：{0}"],
   "chat-approval": ["等待审批"],

@@ -287,10 +287,6 @@ func (s Step) notificationFor(snap *catalog.Snapshot, top string, now time.Time)
 		if step == nil {
 			return nil
 		}
-
-		// A message depends on the kinds of the later steps, but it quotes none of them.
-		later := s.rollout.Steps[slices.Index(s.rollout.Steps, s.step)+1:]
-		rollout.Steps = append([]*catalogv1.RolloutStep{step}, later...)
 		s.rollout = rollout
 		s.step = step
 	}

@@ -57,3 +57,42 @@ func TestNotificationFor(t *testing.T) {
 		}
 	}
 }
+
+// TestNotificationFor_TwoRegions: a step that names one region first still reaches the other one that it concerns.
+func TestNotificationFor_TwoRegions(t *testing.T) {
+	wait := storedtext.New("is-offline", "%s is offline", storedtext.Group("hq/gd"))
+	back := func(group string) *catalogv1.RolloutStep {
+		what := storedtext.About(group, storedtext.Colon(storedtext.Value(group), storedtext.State("rolled-back")))
+		return &catalogv1.RolloutStep{Kind: catalogv1.RolloutStep_KIND_BACK, Text: what.Text, What: what}
+	}
+	r := &catalogv1.Rollout{
+		Id:     "r1",
+		Phase:  catalog.RolloutRunning,
+		Items:  []*catalogv1.RolloutItem{{Repository: "prod/web", Tag: "live"}},
+		Plan:   &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "one"}}},
+		Waves:  []*catalogv1.RolloutWave{{Name: "one"}},
+		Groups: []*catalogv1.RolloutGroup{{Group: "hq/gd", Awaited: true}, {Group: "hq/hn", Awaited: true}},
+		Steps: []*catalogv1.RolloutStep{
+			{Kind: catalogv1.RolloutStep_KIND_WARNING, Text: wait.Text, What: wait, Reason: wait.Text, Awaited: "hq/gd"},
+			back("hq/hn"),
+			back("hq/gd"),
+		},
+	}
+	messageAt := func(i int) string {
+		step := Step{Kind: kindNameOf(r.Steps[i]), rollout: r, step: r.Steps[i], inThisTerm: true}
+		got := step.notificationFor(catalog.New().Snapshot(), "hq/hn", time.Now())
+		if got == nil {
+			t.Fatalf("the region does not get step %d", i)
+		}
+		return got.Message.String()
+	}
+
+	if got := messageAt(0); !strings.Contains(got, "skip r1 hq/hn") || strings.Contains(got, "hq/gd") {
+		t.Errorf("the region whose canary is awaited, too, gets:\n%s", got)
+	}
+
+	r.Phase = catalog.RolloutRolledBack
+	if got := messageAt(1); !strings.Contains(got, "rolled back") {
+		t.Errorf("the region that has returned first gets:\n%s", got)
+	}
+}

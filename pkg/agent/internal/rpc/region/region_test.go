@@ -125,3 +125,21 @@ func TestLimit_Why(t *testing.T) {
 		}
 	}
 }
+
+// TestLimit_OwnCanary: a region learns that the rollout waits for its canary, although the next wave is elsewhere.
+func TestLimit_OwnCanary(t *testing.T) {
+	why := storedtext.New("no-longer-healthy", "no longer healthy in %s", storedtext.Group("hq/gd"))
+	rollout := &catalogv1.Rollout{
+		Wave:   1,
+		Reason: why.Text,
+		Why:    why,
+		Plan:   &catalogv1.Plan{Waves: []*catalogv1.Wave{{}, {}}},
+		Waves:  []*catalogv1.RolloutWave{{}, {}},
+		Groups: []*catalogv1.RolloutGroup{{Group: "hq/gd", Awaited: true}, {Group: "hq/hn", Wave: 1}},
+	}
+
+	guangdong().limitRollout(rollout)
+	if rollout.Reason != why.Text {
+		t.Errorf("the reason is %q", rollout.Reason)
+	}
+}

@@ -60,27 +60,31 @@ func (r *Region) limitRolloutReason(rollout *catalogv1.Rollout) {
 	fullReason := rollout.Reason
 	rollout.Reason, rollout.Why = r.limitReason(rollout.Reason, rollout.Why)
 
-	// Why is nil if the reason belonged to a wave of other regions. If the reason is not whole, and a group of the
-	// region has failed, name that failure instead.
+	// Why is nil if the reason belonged to a wave of other regions. If the reason is not whole, and the rollout has
+	// stopped or waits for a group of the region, name that group instead.
 	isIncomplete := rollout.Why == nil || rollout.Reason != fullReason
-	if g := failedGroup(rollout); g != nil && isIncomplete {
-		why := storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
+	if why := ownReason(rollout); why != nil && isIncomplete {
 		rollout.Reason, rollout.Why = r.limitReason(why.Text, why)
 	}
 }
 
-// failedGroup returns the first group that has failed in a paused rollout. It returns nil if there is none, or
-// if the rollout is not paused.
-func failedGroup(rollout *catalogv1.Rollout) *catalogv1.RolloutGroup {
-	if rollout.Phase != catalog.RolloutPaused {
-		return nil
-	}
+// ownReason describes the first group that has failed in a paused rollout, or for which a running one waits. It
+// returns nil if there is none. The rollout must have only the groups of the region.
+func ownReason(rollout *catalogv1.Rollout) *storedtext.Text {
+	isPaused := rollout.Phase == catalog.RolloutPaused
 	for _, g := range rollout.Groups {
-		if g.Phase == catalog.GroupFailed {
-			return g
+		if isPaused && g.Phase == catalog.GroupFailed {
+			return storedtext.New("colon", "%s: %s", storedtext.New("group-failed", "%s: failed", g.Group), storedtext.Of(g))
+		}
+		if !isPaused && g.Awaited && !catalog.Ended(rollout) {
+			return waitsForGroup(g)
 		}
 	}
 	return nil
+}
+
+func waitsForGroup(g *catalogv1.RolloutGroup) *storedtext.Text {
+	return storedtext.Colon(storedtext.New("waits-for-group", "waits for %s", g.Group), storedtext.Of(g))
 }
 
 // limitWaves removes the other regions from the waves of a rollout, in place. isPlanned is true if any wave
@@ -126,8 +130,10 @@ func hideWave(rollout *catalogv1.Rollout, i int) {
 	wave.Reason = ""
 	wave.Why = nil
 
-	// If this is the current wave, the rollout's reason is about it, and is removed, too.
-	if int(rollout.GetWave()) == i {
+	// If this is the current wave, the rollout's reason is about it, and is removed, too. The exception is a wait for
+	// a group of the region, which had passed an earlier wave.
+	waitsForRegion := slices.ContainsFunc(rollout.Groups, (*catalogv1.RolloutGroup).GetAwaited)
+	if int(rollout.GetWave()) == i && !waitsForRegion {
 		rollout.Reason = ""
 		rollout.Why = nil
 	}

@@ -12,6 +12,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// maxOwnGroups limits the groups that the summary of a problem names for a region.
+const maxOwnGroups = 3
+
 // Problem is a notification that a problem has lasted long enough to be reported, or that it has ended. It is
 // the data of a CloudEvent.
 type Problem struct {
@@ -113,13 +116,25 @@ func (n *notifier) selectFrom(problems []Problem, snap *catalog.Snapshot) (selec
 	return selected
 }
 
-// limitedTo returns the problem with its texts as a region may see them.
+// limitedTo returns the problem of a rollout with its texts as a region may see them. p.Affected must have only
+// groups of that region.
 func (p Problem) limitedTo(r *region.Region) Problem {
-	p.Listed.Summary = r.LimitSentence(sentence.Of(p.Summary, p.Listed.Summary))
-	p.Summary = p.Listed.Summary.GetText()
+	summary := r.LimitSentence(sentence.Of(p.Summary, p.Listed.Summary))
+	fix := r.LimitSentence(sentence.Of(p.Fix, p.Listed.Fix))
 
-	p.Listed.Fix = r.LimitSentence(sentence.Of(p.Fix, p.Listed.Fix))
-	p.Fix = p.Listed.Fix.GetText()
+	// The texts of a problem with affected groups mix the details of these groups. What remains of them could
+	// belong to another region, or leave out this one. The problem's command shows the region's own details.
+	if len(p.Affected) > 0 && summary.GetText() != p.Summary {
+		summary = sentence.New("needs-attention-in", "%s needs attention in %s", p.Title, sentence.List(p.Affected, maxOwnGroups))
+	}
+	if len(p.Affected) > 0 && fix.GetText() != p.Fix {
+		fix = nil
+	}
+
+	p.Listed.Summary = summary
+	p.Summary = summary.GetText()
+	p.Listed.Fix = fix
+	p.Fix = fix.GetText()
 	return p
 }
 

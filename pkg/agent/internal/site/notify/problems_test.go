@@ -134,12 +134,13 @@ func TestTargets_ProblemOfRollout(t *testing.T) {
 	reason := storedtext.About("hq/hn", storedtext.Colon(storedtext.Value("hq/hn"), storedtext.Quote("east is silent")))
 	p := Problem{
 		Subject:  problem.Subject{Group: "hq", Rollout: "r1"},
+		Title:    "web",
 		Summary:  reason.Text,
 		Affected: []string{"hq/hn", "hq/gd"},
 		Listed:   problem.Problem{Summary: sentence.Stored(reason.Text, reason)},
 	}
 
-	for group, want := range map[string]string{"": reason.Text, "hq/hn": reason.Text, "hq/gd": "[another region]"} {
+	for group, want := range map[string]string{"": reason.Text, "hq/hn": reason.Text, "hq/gd": "web needs attention in hq/gd"} {
 		n := openTargets(t, values{}, config.Notify{About: "all", Group: group}).notifiers[0]
 		if got := n.selectFrom([]Problem{p}, catalog.New().Snapshot()); len(got) != 1 || got[0].Summary != want {
 			t.Errorf("the region %q gets %+v, want the summary %q", group, got, want)
