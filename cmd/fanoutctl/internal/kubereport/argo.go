@@ -109,13 +109,16 @@ func (app *application) lastDeployed() (revisions, time.Time) {
 func (app *application) checkSync() (_ verdict, syncedAt time.Time) {
 	newest := app.Status.Sync.list()
 	deployed, deployedAt := app.lastDeployed()
-	if slices.Equal(deployed.list(), newest) {
+	operation := app.Status.OperationState
+	wasAttempted := slices.Equal(operation.SyncResult.list(), newest)
+
+	// The history omits a sync that has failed or still runs, although it may have applied some of its manifests.
+	attemptedOthers := !wasAttempted && len(app.artifacts(operation.SyncResult)) > 0
+	if slices.Equal(deployed.list(), newest) && !attemptedOthers {
 		// A later sync of the same revisions only repairs drift. If it fails, the cluster may be the cause.
 		return healthy, deployedAt
 	}
 
-	operation := app.Status.OperationState
-	wasAttempted := slices.Equal(operation.SyncResult.list(), newest)
 	hasFailed := operation.Phase == "Failed" || operation.Phase == "Error"
 	switch {
 	case wasAttempted && hasFailed:

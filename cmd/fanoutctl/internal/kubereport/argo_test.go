@@ -48,6 +48,13 @@ func TestReport_Argo(t *testing.T) {
 		{"a failed repair of drift", "2 healthy" + pods, "", func(s *scene) {
 			set(&s.applications[0], `{'status': {'sync': {'status': 'OutOfSync'}, 'operationState': {'phase': 'Failed'}}}`)
 		}},
+		{"a rollback while the sync of another revision is retried", "1 starting, 2 starting" + pods, "not synced yet", func(s *scene) {
+			set(&s.applications[0], `{'status': {'sync': {'status': 'OutOfSync'},
+				'operationState': {'phase': 'Running', 'syncResult': {'revision': %q}}}}`, digest1)
+		}},
+		{"a rollback after a sync that has changed nothing", "1 starting, 2 healthy" + pods, "", func(s *scene) {
+			set(&s.applications[0], `{'status': {'operationState': {'phase': 'Failed', 'syncResult': {'revision': %q}}}}`, digest1)
+		}},
 		{"its health lags behind a crash", "2 failing, b failing 0/1", "", func(s *scene) { s.crashed(1) }},
 		{"its health lags behind an update", "2 starting, a starting, b starting 1/1", "old pods", func(s *scene) {
 			s.addPod(1, digestA)
