@@ -48,7 +48,17 @@ func (app *application) evaluate(workloadsByResource map[ref][]*workload, now ti
 	if result == healthy {
 		result, lastLoss = app.checkWorkloads(workloadsByResource, syncedAt, now)
 	}
-	for _, artifact := range app.artifacts(app.Status.Sync.revisions) {
+
+	// If Argo CD can't read the newest manifests, it does not name their digest. The deployed ones then stand for the
+	// Application. Otherwise the group would seem not to run the product, and no wave would wait for it.
+	deployed, _ := app.lastDeployed()
+	current := app.artifacts(app.Status.Sync.revisions)
+	if len(current) == 0 {
+		current = app.artifacts(deployed)
+		result = starting("%s: %s", app.ref(), joinReason("can't read the manifests", app.comparisonError()))
+	}
+
+	for _, artifact := range current {
 		observations = append(observations, observation{
 			image:    artifact,
 			verdict:  result,
@@ -58,7 +68,6 @@ func (app *application) evaluate(workloadsByResource map[ref][]*workload, now ti
 	}
 
 	// The cluster may still have the manifests of the last attempted and the last successful sync.
-	deployed, _ := app.lastDeployed()
 	for _, artifact := range slices.Concat(app.artifacts(app.Status.OperationState.SyncResult), app.artifacts(deployed)) {
 		observations = append(observations, observation{
 			image:    artifact,
@@ -68,6 +77,15 @@ func (app *application) evaluate(workloadsByResource map[ref][]*workload, now ti
 		})
 	}
 	return observations
+}
+
+// comparisonError returns why Argo CD can't read the newest manifests, or "" if it does not say.
+func (app *application) comparisonError() string {
+	message := app.Status.Conditions.get("ComparisonError").Message
+
+	// The cause comes after several nested errors of gRPC, which would fill the whole reason.
+	parts := strings.Split(message, " desc = ")
+	return parts[len(parts)-1]
 }
 
 // list returns the revision of each source.
@@ -123,6 +141,9 @@ func (app *application) checkSync() (_ verdict, syncedAt time.Time) {
 	switch {
 	case wasAttempted && hasFailed:
 		return failing(operation.FinishedAt, "%s: %s", app.ref(), joinReason("the sync has failed", operation.Message)), time.Time{}
+	case wasAttempted && operation.Phase == "Running" && operation.RetryCount > 0:
+		// By default, Argo CD retries for five minutes before the sync fails.
+		return starting("%s: %s", app.ref(), joinReason("the sync is being retried", operation.Message)), time.Time{}
 	case wasAttempted && operation.Phase != "Succeeded":
 		return starting("%s is syncing", app.ref()), time.Time{}
 	case app.Status.Sync.Status == "Synced":

@@ -1,6 +1,11 @@
 package kubereport
 
-import "testing"
+import (
+	"slices"
+	"testing"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+)
 
 // newArgoScene adds an Application that has synced digest2 an hour ago, and digest1 before that.
 func newArgoScene() *scene {
@@ -39,6 +44,10 @@ func TestReport_Argo(t *testing.T) {
 		{"a failed sync", "1 starting, 2 failing" + pods, "hook failed", func(s *scene) {
 			attempt(s, "OutOfSync", "Failed", digest2)
 		}},
+		{"a sync that is retried", "1 starting, 2 starting" + pods, "being retried: hook failed", func(s *scene) {
+			attempt(s, "OutOfSync", "Running", digest2)
+			set(&s.applications[0], `{'status': {'operationState': {'retryCount': 1}}}`)
+		}},
 		{"a failed sync of the revision before", "1 starting, 2 starting" + pods, "not synced yet", func(s *scene) {
 			attempt(s, "OutOfSync", "Failed", digest1)
 		}},
@@ -72,4 +81,23 @@ func TestReport_Argo(t *testing.T) {
 				'comparedTo': {'sources': [{'repoURL': 'https://git.example.com/values'}, {'repoURL': 'oci://sz:5000/shop'}]}}}}`, digest2)
 		}},
 	})
+}
+
+// A wave does not wait for a group in which the replaced manifests are only present.
+func TestReport_ArgoCannotReadManifests(t *testing.T) {
+	s := newArgoScene()
+	set(&s.applications[0], `{'status': {'sync': {'status': 'Unknown', 'revision': 'live'}, 'conditions': [{
+		'type': 'ComparisonError',
+		'message': 'Failed to load target state: rpc error: code = Unknown desc = Failed to unmarshal web.yaml'}]}}`)
+
+	observations := evaluateApplications(s.applications, nil, now)
+	i := slices.IndexFunc(observations, func(obs observation) bool { return obs.role == running.Service })
+	if i < 0 {
+		t.Fatalf("the Application runs nothing: %+v", observations)
+	}
+
+	const reason = "Application argocd/shop: can't read the manifests: Failed to unmarshal web.yaml"
+	if got := observations[i]; got.digest != digest2 || got.state != running.Starting || got.reason != reason {
+		t.Errorf("got %+v, want the deployed digest, starting with the reason %q", got, reason)
+	}
 }

@@ -232,6 +232,7 @@ type application struct {
 		OperationState struct {
 			Phase, Message string
 			FinishedAt     time.Time
+			RetryCount     int
 			SyncResult     revisions
 		}
 		// History has the successful syncs. The newest comes last.
@@ -239,7 +240,8 @@ type application struct {
 			revisions
 			DeployedAt time.Time
 		}
-		Resources []ref
+		Resources  []ref
+		Conditions conditions
 	}
 }
 
