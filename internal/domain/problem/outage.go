@@ -129,27 +129,30 @@ func (l *list) downgradeAllowedOutages(outages map[string]int) {
 // startTolerance is how long the agent of a group that may be offline can take to start without being an error.
 const startTolerance = time.Minute
 
-// IsStarting reports whether a site has reported that its agent is starting, and nothing else yet. It reports false
-// for a start that has taken longer than startTolerance.
-func IsStarting(s *site, now time.Time) bool {
-	// The time comes from the site's clock, which may be ahead.
-	isRecent := now.Sub(s.GetSince().AsTime()).Abs() < startTolerance
-	return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == cause.Unheard && isRecent
+// IsStarting reports whether an agent of a group has just started. The group's own new leader then waits for its
+// first report, or the report says nothing else. It reports false for a start that takes longer than startTolerance.
+func IsStarting(g *group, now time.Time) bool {
+	return slices.ContainsFunc(g.Members, func(s *site) bool {
+		if IsAwaited(s) {
+			return g.Answers // The leader marks the site as unreachable if the report does not come.
+		}
+
+		// The time comes from the site's clock, which may be ahead.
+		isRecent := now.Sub(s.GetSince().AsTime()).Abs() < startTolerance
+		return states.Site(s.State) == states.SiteUnknown && exactCause(s.Trouble) == cause.Unheard && isRecent
+	})
 }
 
-// downgradeAllowedStarts lowers the severity of a starting site to Advice if the setting maxOffline allows its
-// group to be offline. A start that takes longer than startTolerance remains an error.
+// downgradeAllowedStarts lowers the severity of the missing reports of a starting group to Advice, if the setting
+// maxOffline allows that group to be offline.
 func (l *list) downgradeAllowedStarts() {
 	for _, g := range l.Tree.GetGroups() {
-		if g.MayBeOfflineUntil == nil || l.now == nil {
+		if g.MayBeOfflineUntil == nil || l.now == nil || !IsStarting(g, *l.now) {
 			continue
 		}
 
-		for _, s := range g.Members {
-			if !IsStarting(s, *l.now) {
-				continue
-			}
-			if i, isListed := l.indexByID[siteStateProblem(s, g.Group).ID()]; isListed {
+		for i, p := range l.problems {
+			if p.Cause == cause.Unheard && p.Subject.Group == g.Group {
 				l.problems[i].Severity = Advice
 			}
 		}

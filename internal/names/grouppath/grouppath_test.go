@@ -42,7 +42,7 @@ func TestCommon(t *testing.T) {
 		"hq/gd":    {"hq/gd/sz", "hq/gd", "hq/gd/gz"},
 		"hq/gd/sz": {"hq/gd/sz"},
 	} {
-		if got := Common(groups); got != want {
+		if got := grouppath.Common(groups); got != want {
 			t.Errorf("Common(%q) = %q, want %q", groups, got, want)
 		}
 	}

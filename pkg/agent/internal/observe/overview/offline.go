@@ -35,9 +35,8 @@ func (o *Overview) markAllowedOffline(groups []*adminv1.TreeGroup, sites map[str
 	outageStarts := sync.OnceValue(func() map[string]*timestamppb.Timestamp { return recordedOutages(snap) })
 	purges := sync.OnceValue(func() []*catalogv1.Record { return purgesIn(snap) })
 
-	isSiteStarting := func(m *adminv1.TreeMember) bool { return problem.IsStarting(m, o.Env.Now()) }
 	for _, g := range groups {
-		isStarting := slices.ContainsFunc(g.Members, isSiteStarting)
+		isStarting := problem.IsStarting(g, o.Env.Now())
 		if !problem.IsDown(g) && !isStarting {
 			continue
 		}
