@@ -65,6 +65,7 @@ const zh = [
   ["%s has no entry %s", "{0} 没有第 {1} 项"],
   ["no data: inconclusive", "没有数据，无法判定"],
   ["the answer has warnings or is partial: a store may be down", "响应带有警告或不完整：可能有存储不可用"],
+  ["the query returned no value", "查询没有返回值"],
   ["the query returned no value; if that means 0, end it with: or vector(0)", "查询没有返回值；如果这表示 0，请在末尾加上：or vector(0)"],
   ["the query returned no value for the baseline; if that means 0, end it with: or vector(0)", "查询没有返回基线值；如果这表示 0，请在末尾加上：or vector(0)"],
   ["rejected by %s: %s", "被 {0} 驳回：{1}"],

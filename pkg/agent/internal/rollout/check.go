@@ -259,7 +259,7 @@ func (c *Controller) runCheck(
 	case check.GetBaseline() == catalog.BaselineMeasure:
 		out.Answer, out.Detail = measureBaseline(ctx, c.MeasureClient, r.GetPlan(), check, timeout)
 	case catalog.Conditional(check):
-		out.Answer, out.Detail = measure(ctx, c.MeasureClient, r, check, timeout)
+		out.Answer, out.Detail = measure(ctx, c.MeasureClient, r, check, key.during, timeout)
 	case key.during:
 		out.Answer, out.Detail = measureStatus(ctx, c.Client, check.GetUrl(), timeout)
 	default:

@@ -42,9 +42,10 @@ var errPartial = errors.New("the answer has warnings or is partial: a store may 
 
 // measure makes one attempt of a check with conditions: it fetches the current value, and the baseline if a
 // condition needs it, and evaluates the conditions. detail describes the outcome for users. answer is nil if a
-// value could not be fetched, or if the conditions could not be evaluated.
+// value could not be fetched, or if the conditions could not be evaluated. isDuring is true for a check during a wave.
 func measure(
-	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, timeout time.Duration,
+	ctx context.Context, client *http.Client, r *catalogv1.Rollout, check *catalogv1.Check, isDuring bool,
+	timeout time.Duration,
 ) (answer *catalogv1.GateAnswer, detail string) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -78,8 +79,14 @@ func measure(
 	verdict, why, err := evaluate(success, failure, result, baseline)
 	var noData *condition.NoDataError
 	if errors.As(err, &noData) {
+		hint := describeEmptyAnswer(result, baseline)
+		if hint != "" && isDuring {
+			// Do not suggest a default. It would let a release pass that reports no metrics at all.
+			hint = "the query returned no value"
+		}
+
 		// The error already names the missing value, so detail is left out.
-		return nil, oneLine(cmp.Or(describeEmptyAnswer(result, baseline), err.Error())) + inconclusive
+		return nil, oneLine(cmp.Or(hint, err.Error())) + inconclusive
 	}
 	if err != nil {
 		return nil, oneLine(detail + ": " + err.Error())

@@ -108,7 +108,7 @@ func TestMeasure_Prometheus(t *testing.T) {
 		{"erors", "result[0] < 1", "", "no answer: status 400: the query is not valid"},
 	} {
 		check := &catalogv1.Check{Url: s.URL + "/prefix/", Query: c.query, SuccessCondition: c.success, FailureCondition: c.failure}
-		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), r, check, maxAttemptTime)
+		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), r, check, false /* isDuring */, maxAttemptTime)
 		got := "no answer: " + detail
 		if answer != nil {
 			got = answer.Verdict + ": " + detail
@@ -173,7 +173,7 @@ func TestMeasure_HTTP(t *testing.T) {
 		{"/", "result.ok", "no answer: status 503"},
 	} {
 		check := &catalogv1.Check{Url: s.URL + c.path, SuccessCondition: c.condition}
-		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), nil, check, maxAttemptTime)
+		answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), nil, check, false /* isDuring */, maxAttemptTime)
 		got := "no answer: " + detail
 		if answer != nil {
 			got = answer.Verdict + ": " + detail
@@ -184,7 +184,7 @@ func TestMeasure_HTTP(t *testing.T) {
 	}
 	check := &catalogv1.Check{Url: s.URL + "/health", SuccessCondition: "result.ok"}
 	for _, allowed := range [][]string{nil, {}, {"http://metrics.example.com"}} {
-		if answer, detail := measure(t.Context(), newMeasureClient(nil, allowed), nil, check, maxAttemptTime); answer != nil || !strings.Contains(detail, "is not in rollouts.checks") {
+		if answer, detail := measure(t.Context(), newMeasureClient(nil, allowed), nil, check, false /* isDuring */, maxAttemptTime); answer != nil || !strings.Contains(detail, "is not in rollouts.checks") {
 			t.Errorf("with the list %v: %v, %s", allowed, answer, detail)
 		}
 	}
@@ -276,4 +276,16 @@ func TestRollouts_Measured(t *testing.T) {
 			t.Errorf("at the end: %v", g)
 		}
 	})
+}
+
+// TestMeasure_DuringWithoutData: a release without metrics gets no advice that would let it pass.
+func TestMeasure_DuringWithoutData(t *testing.T) {
+	t.Parallel()
+	s := metricsServer(t, time.Time{})
+	check := &catalogv1.Check{Url: s.URL + "/prefix/", Query: "none", SuccessCondition: "result[0] < 1"}
+
+	answer, detail := measure(t.Context(), newMeasureClient(nil, []string{s.URL}), nil, check, true /* isDuring */, maxAttemptTime)
+	if answer != nil || detail != "the query returned no value"+inconclusive {
+		t.Errorf("got the answer %v: %s", answer, detail)
+	}
 }
