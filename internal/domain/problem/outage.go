@@ -132,6 +132,11 @@ const startTolerance = time.Minute
 // IsStarting reports whether an agent of a group has just started. The group's own new leader then waits for its
 // first report, or the report says nothing else. It reports false for a start that takes longer than startTolerance.
 func IsStarting(g *group, now time.Time) bool {
+	// The group's report follows those of its sites, so it may still repeat that a site is starting.
+	if g.Answers && causeOfState(g) == cause.Unheard && HasOwnProblem(g) {
+		return true
+	}
+
 	return slices.ContainsFunc(g.Members, func(s *site) bool {
 		if IsAwaited(s) {
 			return g.Answers // The leader marks the site as unreachable if the report does not come.

@@ -40,19 +40,21 @@ func TestList_StartingSite(t *testing.T) {
 	}
 }
 
-// TestList_StartingLeader: a city's new leader may report its group before its own site has reported to it.
+// TestList_StartingLeader: the report of a starting city may be ahead of its site's report, or behind it.
 func TestList_StartingLeader(t *testing.T) {
 	now := time.Now()
-	city := &group{
-		Group:             "hq/sz",
-		State:             "unknown",
-		Answers:           true,
-		Members:           []*site{{Site: "sz-a", State: "unknown"}},
-		MayBeOfflineUntil: timestamppb.New(now.Add(time.Hour)),
-	}
+	for _, siteState := range []string{"unknown", "synced"} {
+		city := &group{
+			Group:             "hq/sz",
+			State:             "unknown",
+			Answers:           true,
+			Members:           []*site{{Site: "sz-a", State: siteState}},
+			MayBeOfflineUntil: timestamppb.New(now.Add(time.Hour)),
+		}
 
-	got := List(Facts{Tree: &adminv1.TreeResponse{AsOf: timestamppb.New(now), Groups: []*group{city}}})
-	if len(got) != 1 || got[0].Severity != Advice {
-		t.Errorf("got %v, want one piece of advice", got)
+		got := List(Facts{Tree: &adminv1.TreeResponse{AsOf: timestamppb.New(now), Groups: []*group{city}}})
+		if len(got) != 1 || got[0].Severity != Advice {
+			t.Errorf("the site is %s: got %v, want one piece of advice", siteState, got)
+		}
 	}
 }

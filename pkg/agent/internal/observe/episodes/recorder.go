@@ -226,11 +226,12 @@ func (r *Recorder) announce(e *episode) {
 	case e.GetCause() == cause.Cloned && began:
 		r.Events.Warning("SiteCloned", noRef, e.GetSummary())
 	case e.GetGroupLost() && began:
-		record := r.Events.Warning
+		text := fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group))
 		if isAllowedOutage(e) {
-			record = r.Events.Normal
+			r.Events.Normal("GroupLost", noRef, text)
+		} else {
+			r.Events.Warning("GroupLost", noRef, text)
 		}
-		record("GroupLost", noRef, fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))
 	case e.GetGroupLost():
 		r.Events.Normal("GroupBack", noRef, fmt.Sprintf("%s is attached to %s again", group, grouppath.Parent(group)))
 	case !isOutage(e) || group != r.Config.Group:
