@@ -41,6 +41,7 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 	}
 
 	m.recovery = proto.CloneOf(set.GetRecovery())
+	m.enterOwnRange() // The succession may have grown.
 	return nil
 }
 

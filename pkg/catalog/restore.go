@@ -88,7 +88,7 @@ func savedPosition(part *catalogv1.RestoreCatalog) *catalogv1.Position {
 	return part.Ancestors[len(part.Ancestors)-1].Position
 }
 
-// applyLastPart applies the fields that only the last part has. It starts the new epoch at the saved position, and
+// applyLastPart applies the fields that only the last part has. It starts the new epoch with the saved records, and
 // makes this group headquarters.
 func (m *Machine) applyLastPart(part *catalogv1.RestoreCatalog) {
 	saved := savedPosition(part)
@@ -119,8 +119,22 @@ func (m *Machine) applyLastPart(part *catalogv1.RestoreCatalog) {
 	if m.level >= feature.Recovery {
 		m.recovery = proto.CloneOf(part.Recovery)
 	}
+	m.enterOwnRange()
 
 	m.haltRollouts()
+}
+
+// enterOwnRange moves the position of a restored headquarters to the revisions of its succession, so that it never
+// uses the revision of a lost change.
+func (m *Machine) enterOwnRange() {
+	if m.level < feature.RevisionRanges || !m.isHeadquarters {
+		return
+	}
+
+	revision := recovery.InOwnRange(m.position.Revision, m.recovery)
+	if revision != m.position.Revision {
+		m.setPosition(&catalogv1.Position{Epoch: m.position.Epoch, Revision: revision, Sum: m.position.Sum})
+	}
 }
 
 // haltRollouts stops the rollouts that were running when the catalog was saved. The groups may have made

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -121,7 +122,7 @@ func (v View) isCheaperToResend(child Child) bool {
 	if !v.knowsPartialRefs(child) {
 		return false
 	}
-	backlog := v.snap.position.Revision - child.Holding.Revision
+	backlog := recovery.Lag(child.Holding.Revision, v.snap.position.Revision)
 	return backlog > uint64(2*child.Refs.len()+shortBacklog)
 }
 

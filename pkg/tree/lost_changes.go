@@ -180,8 +180,12 @@ func (n *Node) finalRemindAnswer(
 		answer.Rival = snap.Access().GetEpoch()
 	}
 	// The succession counts the finished restores that have led to the headquarters that this group follows.
+	// Without signatures, only the revision shows it.
+	if relation != sameOrUnrelatedEpoch {
+		answer.Succession = recovery.SuccessionOf(snap.Position().GetRevision())
+	}
 	if _, newest := n.trust.keysAndNewest(); newest != nil {
-		answer.Succession = newest.Succession
+		answer.Succession = max(answer.Succession, newest.Succession)
 	}
 	return answer
 }

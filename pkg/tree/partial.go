@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -108,8 +109,7 @@ func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
 
 	// The catalog is recent if any of its last recentRevisions has a young record. The newest revision alone
 	// is not enough, because it may be in a repository that the group does not get.
-	revision := snap.Position().GetRevision()
-	for rec := range snap.Since(revision - min(revision, recentRevisions)) {
+	for rec := range snap.Since(recovery.RevisionBefore(snap, recentRevisions)) {
 		if now.Sub(rec.GetPublishedAt().AsTime()) < recentAge {
 			return false
 		}

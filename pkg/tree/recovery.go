@@ -378,6 +378,13 @@ func (l *leadership) finishRestoreLocked(
 		return nil, err
 	}
 
+	// Some groups may have followed another restore of the same backup. Leave its revisions behind before any record
+	// is taken back.
+	followed := func(r *catalogv1.Recovery) { r.Succession = report.GetSuccession() - 1 }
+	if err := l.changeRecovery(ctx, actor, followed); err != nil {
+		return nil, err
+	}
+
 	// The phase changes last, so the next leader can repeat all of this after a crash.
 	if err := l.takeBack(ctx, actor, changes); err != nil {
 		return nil, err

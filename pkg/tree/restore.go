@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/domain/pull"
 	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -137,11 +138,11 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		return nil, fmt.Errorf("%w: the restore may not be complete, so repeat it: %v", ErrUnknownOutcome, err)
 	}
 
-	return &catalogv1.Position{
-		Epoch:    epoch,
-		Revision: saved.Position().GetRevision(),
-		Sum:      saved.Position().GetSum(),
-	}, nil
+	revision := saved.Position().GetRevision()
+	if n.Catalog().Level() >= feature.RevisionRanges {
+		revision = recovery.InOwnRange(revision, state)
+	}
+	return &catalogv1.Position{Epoch: epoch, Revision: revision, Sum: saved.Position().GetSum()}, nil
 }
 
 // endLoading marks the settings as coming from the saved catalog, and moves the Recovery to the next phase.

@@ -1,6 +1,6 @@
 // Package recovery decides which tags and settings are newer after headquarters was restored from a backup.
 //
-// An epoch is one history of the catalog. A restore starts a new epoch at the revision of the backup, and the old
+// An epoch is one history of the catalog. A restore starts a new epoch with the records of the backup, and the old
 // epoch becomes its ancestor. The changes that the old epoch made after the backup are lost: headquarters lacks
 // them, but groups may still have them. The rule is that an older change never replaces a newer one, unless a
 // person orders that. DESIGN.md has the whole model.
@@ -47,8 +47,8 @@ type Catalog interface {
 // has the digest of that image.
 //
 // For example, epoch A is saved at revision 100, continues to 120, and is then restored as epoch B. A is now
-// an ancestor with the revision 100, and its changes 101 to 120 are lost. They are still earlier than change
-// 101 of B, because epochs are compared before revisions.
+// an ancestor with the revision 100, and its changes 101 to 120 are lost. They are earlier than each
+// change of B, because epochs are compared before revisions. Below feature level 12, B uses the revision 101 again.
 type History struct {
 	Epoch     string
 	Ancestors []*catalogv1.Ancestor // oldest first

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -98,8 +99,7 @@ func At(snap *catalog.Snapshot, group string) *View {
 // BeforeRecent returns the revision that lies BatchSize revisions before the latest one, or 0 if there are
 // fewer. The records after that revision are always checked after a start, however large the catalog is.
 func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
-	head := snap.Position().GetRevision()
-	return head - min(head, uint64(v.BatchSize)) //nolint:gosec // it is not negative
+	return recovery.RevisionBefore(snap, uint64(v.BatchSize)) //nolint:gosec // it is not negative
 }
 
 // Publishes reports whether the current settings publish a push to a ref automatically.

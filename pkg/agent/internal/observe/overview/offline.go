@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/domain/problem"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -148,10 +149,7 @@ func lastRevisionAt(report *treev1.SiteHealth, snap *catalog.Snapshot) uint64 {
 	if status.HasReported(report) {
 		return report.GetRevision()
 	}
-	if head := snap.Position().GetRevision(); head > recentRevisions {
-		return head - recentRevisions
-	}
-	return 0
+	return recovery.RevisionBefore(snap, recentRevisions)
 }
 
 // rolloutAtSite returns the ID of the rollout whose release a site may have had when it went offline. It returns ""

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
@@ -181,7 +182,7 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 	}
 
 	if head > group.GetRevision() && report.GetPosition() != nil {
-		group.Lag = head - group.GetRevision()
+		group.Lag = recovery.Lag(group.GetRevision(), head)
 		group.LagSeconds = o.recordLag(report.GetGroup(), group.GetRevision()).Seconds()
 	}
 
@@ -310,9 +311,7 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 	o.addUnreportedCause(member, report)
 
 	if !isWitness(report) && status.HasReported(report) {
-		if head > report.GetRevision() {
-			member.Lag = head - report.GetRevision()
-		}
+		member.Lag = recovery.Lag(report.GetRevision(), head)
 		member.LagSeconds = o.Lag(report).Seconds()
 	}
 

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
@@ -309,10 +310,7 @@ func (m *Measures) collectSites(ch chan<- prometheus.Metric) {
 			continue
 		}
 
-		lag := uint64(0)
-		if head > report.GetRevision() {
-			lag = head - report.GetRevision()
-		}
+		lag := recovery.Lag(report.GetRevision(), head)
 		gauge(ch, descSiteLag, float64(lag), group, site)
 		gauge(ch, descSiteLagTime, m.Overview.Overdue(report).Seconds(), group, site)
 		gauge(ch, descSiteLeft, float64(report.GetBytesLeft()), group, site)

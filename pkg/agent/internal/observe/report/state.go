@@ -8,6 +8,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 )
@@ -23,8 +24,8 @@ func setState(h *treev1.SiteHealth, state states.Site, reason *sentence.Sentence
 
 // setProgress sets the state of a site that has no errors, according to the work that it still has to do.
 func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
-	// head is the newest revision of headquarters that the leader knows.
-	head := r.Node.Roster().Head
+	// Head is the newest revision of headquarters that the leader knows.
+	lag := recovery.Lag(h.GetRevision(), r.Node.Roster().Head)
 	switch {
 	case r.Config.Witness():
 		setState(h, states.Witness, nil /* reason */)
@@ -41,10 +42,10 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	case pending.publishing.Len() > 0:
 		ref, p, _ := pending.publishing.Min()
 		setState(h, states.Syncing, describeUnpublished(ref, p, pending.publishing.Len()))
-	case h.GetRevision()+1 == head: // like the next case, with a text in the singular
+	case lag == 1: // like the next case, with a text in the singular
 		setState(h, states.Behind, sentence.New("revision-behind", "%s revision behind", 1))
-	case h.GetRevision() < head:
-		setState(h, states.Behind, sentence.New("revisions-behind", "%s revisions behind", head-h.GetRevision()))
+	case lag > 1:
+		setState(h, states.Behind, sentence.New("revisions-behind", "%s revisions behind", lag))
 	default:
 		setState(h, states.Synced, nil /* reason */)
 	}
