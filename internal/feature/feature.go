@@ -102,4 +102,6 @@ const (
 	ContinuousChecks = 12
 	// RevisionRanges makes a restored headquarters continue in a range of revisions that was never used.
 	RevisionRanges = 12
+	// RecoverWaves lets a restored rollout take back the groups that it has reached after the backup.
+	RecoverWaves = 12
 )

@@ -119,6 +119,10 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 		return e.addCandidates(stored, returned, request.Decided)
 	}
 
+	if len(request.Reached) > 0 && m.level >= feature.RecoverWaves {
+		return e.addReachedGroups(ref, request)
+	}
+
 	rec := returned
 	restored := e.mutableRecord(ref)
 	if restored != nil && request.KeepRollouts {
@@ -170,6 +174,26 @@ func (m *Machine) checkTakeBack(request *catalogv1.TakeBack, stored *catalogv1.R
 		}
 	}
 	return nil
+}
+
+// addReachedGroups names further groups in the layer of a restored rollout. The rollout stays paused. It takes its
+// progress from its layers, so these groups keep the image if it is resumed or aborted.
+func (e *edit) addReachedGroups(ref Ref, request *catalogv1.TakeBack) ([]Ref, *Refusal) {
+	rec := e.mutableRecord(ref)
+	rollout := e.machine.activeRolloutOf(rec)
+	if rollout == nil || isRollingBack(rollout) {
+		return nil, refuse(ErrStale, "%s has no rollout that moves forward", ref)
+	}
+
+	layer := rec.Releases[layerIndex(rec, rollout.Id)]
+	layer.Groups = sortedOnce(slices.Concat(layer.Groups, request.Reached))
+	rec.Origin = ""
+	if err := validateRecord(rec); err != nil {
+		return nil, err
+	}
+
+	e.recordDecision(ref, proto.CloneOf(request.Decided))
+	return e.commit(ref), nil
 }
 
 // addCandidates takes back a tag for which a person must choose among several images, the candidates.

@@ -440,11 +440,7 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 	defer r.leader.restoreLock.Unlock()
 
 	snap := n.Catalog()
-	late := lost.Records{}
-	for _, rec := range verified {
-		late.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
-	}
-	takenBack := late.DecideLate(snap, n.cfg.Group, n.expectedGroups(snap))
+	takenBack := r.leader.answersFor(snap).decideLate(snap, r.req.GetGroup(), verified, n.cfg.Group, n.expectedGroups(snap))
 	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(takenBack))
 }
 
@@ -476,7 +472,7 @@ func (r *remindCall) holdRepositories(ctx context.Context) error {
 func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
 	for _, rec := range verified {
-		purge, actor := lostPurge(n.Catalog(), rec)
+		purge, actor := lost.Purge(n.Catalog(), rec)
 		if purge == nil {
 			continue
 		}
@@ -526,68 +522,6 @@ func (r *remindCall) repeatDecision(ctx context.Context, what, actor string, cha
 func (r *remindCall) logSkipped(what string, err error) {
 	r.leader.node.log.Warn("decisions since the backup are not taken over; repeat them at headquarters",
 		"child", r.req.GetGroup(), "reason", what, "error", err)
-}
-
-// lostPurge returns the change that repeats a lost purge, and the author of the purge. rec is a verified
-// record from a child, and snap is the restored catalog. The result is nil if rec proves no purge, and if snap has
-// a later decision or the purge itself.
-func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
-	backupPosition := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
-	if backupPosition == nil || rec.GetRevision() <= backupPosition.GetRevision() {
-		return nil, "" // the record is not a lost change
-	}
-
-	restored, _ := snap.Get(catalog.RefOf(rec))
-	hasChangedSinceRestore := restored.GetRevision() > backupPosition.GetRevision()
-	if hasChangedSinceRestore || catalog.IsPurge(restored) {
-		return nil, ""
-	}
-	proof := proofOfPurge(snap, restored, rec)
-	if proof == nil {
-		return nil, ""
-	}
-
-	purge := &catalogv1.Unpublish{
-		Repository: rec.GetRepository(),
-		Tag:        rec.GetTag(),
-		Expect:     restored.GetRevision(),
-		Purge:      true,
-		Target:     rec.GetTarget(),
-		Decided:    lost.ChangeOf(rec),
-	}
-	// Decided is the revision and time at which the purge was first made. The record may be newer than the
-	// purge, if a corrected image was pushed afterwards. So the purge is dated one revision before the record.
-	purge.Decided.Revision--
-	return purge, proof.GetPublishedBy()
-}
-
-// proofOfPurge returns the record which proves that a ref must be purged in the restored catalog snap, or nil if
-// there is none. restored is the ref's record in snap, and may be nil. returned is its record from a child.
-func proofOfPurge(snap *catalog.Snapshot, restored, returned *catalogv1.Record) *catalogv1.Record {
-	isPurgedPin := catalog.Purges(returned, catalog.PinnedDigest(returned.GetTag()))
-	if isPurgedPin {
-		return returned
-	}
-	if restored == nil {
-		return nil
-	}
-
-	// A tag is purged only if its image in the backup is a purged one. The backup may have another image under
-	// the tag, which has not leaked.
-	for _, image := range catalog.Content(restored) {
-		digest := image.Descriptor.GetDigest()
-		if catalog.Purges(returned, digest) {
-			return returned
-		}
-
-		// The image may have been purged through its pin. That counts if the child's tag no longer has the image.
-		pin, _ := snap.Get(catalog.PinRef(returned.GetRepository(), digest))
-		hasDigest := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
-		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(returned), hasDigest) {
-			return pin
-		}
-	}
-	return nil
 }
 
 // purgedImage returns the image of a record as REPOSITORY@DIGEST, if the record is the purge of a pin and the

@@ -85,7 +85,7 @@ func (l *leadership) answersFor(snap *catalog.Snapshot) *recoveryAnswers {
 	if l.recoveryAnswers == nil || l.recoveryAnswers.epoch != epoch {
 		l.recoveryAnswers = &recoveryAnswers{
 			epoch:   epoch,
-			records: lost.Records{},
+			records: lost.NewRecords(),
 			byGroup: map[string]*treev1.RecoveryAnswer{},
 		}
 	}
@@ -105,6 +105,20 @@ func (a *recoveryAnswers) add(snap *catalog.Snapshot, req *treev1.RemindRequest,
 	if req.GetAnswer() != nil {
 		a.byGroup[req.GetGroup()] = req.GetAnswer()
 	}
+}
+
+// decideLate returns the changes for a part of a child's answer that arrives after the end of the restore.
+func (a *recoveryAnswers) decideLate(
+	snap *catalog.Snapshot, child string, verified []*catalogv1.Record, headquarters string, groups []*catalogv1.Group,
+) []*catalogv1.TakeBack {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	a.records.Clear()
+	for _, rec := range verified {
+		a.records.Add(recovery.HistoryOf(snap), child, rec)
+	}
+	return a.records.DecideLate(snap, headquarters, groups)
 }
 
 // missingGroups returns the paths of the groups that are directly below headquarters and have not sent their
@@ -221,7 +235,7 @@ func (a *recoveryAnswers) reportAnswers(report *treev1.RecoveryReport) {
 // of such a ref may be taken back too, but the report lists the ref only as undecided.
 func reportRefs(report *treev1.RecoveryReport, takenBack []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
 	for _, t := range slices.Backward(takenBack) {
-		if t.GetUndecided() {
+		if t.GetUndecided() || len(t.GetReached()) > 0 {
 			continue
 		}
 		report.TakenTotal++
@@ -422,7 +436,7 @@ func (l *leadership) markRestoreFinished(
 func (a *recoveryAnswers) keepOnlyReport(report *treev1.RecoveryReport) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.records = lost.Records{}
+	a.records.Clear()
 	a.report = proto.CloneOf(report)
 }
 

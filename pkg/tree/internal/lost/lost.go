@@ -18,7 +18,19 @@ import (
 
 // Records has the newest verified record of each ref. Only headquarters can have signed them, so they need no more memory
 // than its catalog did.
-type Records map[catalog.Ref]*newest
+type Records struct {
+	byRef map[catalog.Ref]*newest
+	// reached has the newest change that each child has returned. The child knows all earlier ones, too.
+	reached map[string]*catalogv1.Decision
+}
+
+// NewRecords returns an empty collection.
+func NewRecords() Records {
+	return Records{byRef: map[catalog.Ref]*newest{}, reached: map[string]*catalogv1.Decision{}}
+}
+
+// Clear forgets the records, but not how far each child had got. A child's answer comes in several parts.
+func (r Records) Clear() { clear(r.byRef) }
 
 type newest struct {
 	record *catalogv1.Record
@@ -26,6 +38,8 @@ type newest struct {
 	children []string
 	// byChild has the forms of a record that names groups. Each names only the groups within one child.
 	byChild map[string]*catalogv1.Record
+	// releasedTo has the groups that each rollout had reached, by its ID. Older records add to it, too.
+	releasedTo map[string][]string
 }
 
 // ChangeOf returns the change that made a signed record.
@@ -38,12 +52,28 @@ func (r Records) Add(history recovery.History, child string, rec *catalogv1.Reco
 	if !history.IsLost(ChangeOf(rec)) {
 		return
 	}
-	ref := catalog.RefOf(rec)
-	known := r[ref]
-	if known == nil || history.Compare(ChangeOf(known.record), ChangeOf(rec)) < 0 {
-		known = &newest{record: rec}
-		r[ref] = known
+	if history.Compare(ChangeOf(rec), r.reached[child]) > 0 {
+		r.reached[child] = ChangeOf(rec)
 	}
+
+	ref := catalog.RefOf(rec)
+	known := r.byRef[ref]
+	if known == nil || history.Compare(ChangeOf(known.record), ChangeOf(rec)) < 0 {
+		releasedTo := map[string][]string{}
+		if known != nil {
+			releasedTo = known.releasedTo
+		}
+		known = &newest{record: rec, releasedTo: releasedTo}
+		r.byRef[ref] = known
+	}
+
+	last := recovery.LastRollout(rec)
+	for _, group := range last.GetGroups() {
+		if grouppath.Within(group, child) && !slices.Contains(known.releasedTo[last.GetRollout()], group) {
+			known.releasedTo[last.GetRollout()] = append(known.releasedTo[last.GetRollout()], group)
+		}
+	}
+
 	if history.Compare(ChangeOf(known.record), ChangeOf(rec)) > 0 {
 		return
 	}
@@ -65,8 +95,8 @@ func (r Records) Decide(
 	snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group,
 ) (changes []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
 	history := recovery.HistoryOf(snap)
-	for _, ref := range slices.SortedFunc(maps.Keys(r), catalog.Ref.Compare) {
-		n := r[ref]
+	for _, ref := range slices.SortedFunc(maps.Keys(r.byRef), catalog.Ref.Compare) {
+		n := r.byRef[ref]
 		restored, _ := snap.Get(ref)
 		if isSettled(history, restored, n.record) {
 			continue
@@ -76,12 +106,12 @@ func (r Records) Decide(
 		case len(shown) == 1 && complete:
 			change = n.takeBack(history, shown[0].GetDigest(), n.pushedTo(restored, groups, headquarters))
 			rollout := recovery.LastRollout(restored).GetRollout()
-			sameRollout := snap.Rollout(rollout) != nil && rollout == recovery.LastRollout(n.record).GetRollout()
-			change.KeepRollouts = sameRollout && !differs(restored, shown)
-		case !differs(restored, shown) && hasImage(restored, recovery.LastRollout(n.record).GetTarget().GetDigest()):
-			continue // the backup has this image, and gives each group what it shows
+			change.KeepRollouts = snap.Rollout(rollout) != nil && hasSameRollout(restored, n.record) && !differs(restored, shown)
+		case !differs(restored, shown) && hasSameRollout(restored, n.record):
+			change = n.addReached(snap) // the backup gives each group that has answered what it shows
 		case n.continuesRollout(snap, shown):
 			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown, Rollout: snap.ActiveRollout(ref).GetId()})
+			change = n.addReached(snap)
 		case n.canBeUndecided(snap):
 			if !complete {
 				shown = append(shown, r.keptFromPurges(snap, n)...)
@@ -128,7 +158,10 @@ func (r Records) bringsPurged(snap *catalog.Snapshot, n *newest, change *catalog
 func (r Records) keptFromPurges(snap *catalog.Snapshot, n *newest) (images []*treev1.ShownImage) {
 	for _, image := range catalog.Content(n.record) {
 		digest := image.Descriptor.GetDigest()
-		if snap.Purged(n.record.GetRepository(), digest) && !r.missesPurge(snap, n, digest) {
+
+		// The purge may still wait for the restored record, which is about to be replaced.
+		pin, _ := snap.Get(catalog.PinRef(n.record.GetRepository(), digest))
+		if catalog.Purges(pin, digest) && !r.missesPurge(snap, n, digest) {
 			images = append(images, &treev1.ShownImage{Digest: digest})
 		}
 	}
@@ -142,16 +175,9 @@ func (r Records) missesPurge(snap *catalog.Snapshot, n *newest, digest string) b
 	if !snap.Purged(repo, digest) {
 		return false
 	}
-	ref := catalog.PinRef(repo, digest)
-	purge, _ := snap.Get(ref)
-	if history.Compare(ChangeOf(n.record), history.DecisionFor(purge, "")) > 0 {
-		return false
-	}
-	returned := r[ref]
-	if returned == nil || !catalog.IsPurge(returned.record) {
-		return true
-	}
-	knowsPurge := func(child string) bool { return slices.Contains(returned.children, child) }
+
+	purge, _ := snap.Get(catalog.PinRef(repo, digest))
+	knowsPurge := func(child string) bool { return history.Compare(r.reached[child], history.DecisionFor(purge, "")) > 0 }
 	return !slices.ContainsFunc(n.children, knowsPurge)
 }
 
@@ -234,6 +260,12 @@ func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest strin
 		return l.GetRollout() == top.GetRollout() && slices.Contains(l.GetGroups(), group)
 	})
 	return top.GetTarget().GetDigest(), hadReached && len(top.GetGroups()) > 0
+}
+
+// hasSameRollout reports whether two records end with the same rollout. Otherwise a group that has not answered may
+// have got an image from the returned record that the restored one does not give it.
+func hasSameRollout(restored, returned *catalogv1.Record) bool {
+	return recovery.LastRollout(restored).GetRollout() == recovery.LastRollout(returned).GetRollout()
 }
 
 // hasOnlyImage reports whether the base and all releases of a record have one digest.

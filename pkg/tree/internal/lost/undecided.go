@@ -41,6 +41,30 @@ func (n *newest) continuesRollout(snap *catalog.Snapshot, shown []*treev1.ShownI
 	return !differs(current, slices.DeleteFunc(slices.Clone(shown), isRelease))
 }
 
+// addReached returns the change that gives the image of a restored rollout to the groups that it has reached after the
+// backup. Without it, a city that was away would get the image that the rollout has replaced there. The result is nil
+// if there are no such groups.
+func (n *newest) addReached(snap *catalog.Snapshot) *catalogv1.TakeBack {
+	ref := catalog.RefOf(n.record)
+	last := recovery.LastRollout(n.record)
+	if last == nil || snap.ActiveRollout(ref).GetId() != last.GetRollout() || snap.Level() < feature.RecoverWaves {
+		return nil
+	}
+
+	current, _ := snap.Get(ref)
+	release := last.GetTarget().GetDigest()
+	hasRelease := func(group string) bool { return catalog.ShownBy(current, group) == release }
+	reached := slices.DeleteFunc(slices.Clone(n.releasedTo[last.GetRollout()]), hasRelease)
+	if len(reached) == 0 {
+		return nil
+	}
+
+	// Another child may have returned a later record, or a person has resumed the rollout.
+	history := recovery.HistoryOf(snap)
+	decisions := []*catalogv1.Decision{n.decision(release), history.DecisionFor(current, release)}
+	return &catalogv1.TakeBack{Record: current, Decided: slices.MaxFunc(decisions, history.Compare), Reached: reached}
+}
+
 // candidates adds what some groups show to earlier candidates. The image of the last rollout is one even without a group,
 // since a group that has not answered may have it. It comes last.
 func (n *newest) candidates(earlier []*catalogv1.Release, shown []*treev1.ShownImage) []*catalogv1.Release {
@@ -94,16 +118,17 @@ func lastPush(rec *catalogv1.Record, headquarters string) (push []*catalogv1.Rel
 
 // DecideLate returns the changes for the records that one child has returned after the end of the restore.
 func (r Records) DecideLate(snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group) []*catalogv1.TakeBack {
-	unknown := Records{}
+	unknown := Records{byRef: map[catalog.Ref]*newest{}, reached: r.reached}
 	var changes []*catalogv1.TakeBack
-	for _, ref := range slices.SortedFunc(maps.Keys(r), catalog.Ref.Compare) {
-		n := r[ref]
+	for _, ref := range slices.SortedFunc(maps.Keys(r.byRef), catalog.Ref.Compare) {
+		n := r.byRef[ref]
 		current, known := snap.Get(ref)
 		if !known { // it can replace nothing
-			unknown[ref] = n
+			unknown.byRef[ref] = n
 			continue
 		}
-		if change := n.answerLate(snap, current, headquarters, groups); change != nil && !r.bringsPurged(snap, n, change) {
+		change := n.answerLate(snap, current, headquarters, groups, r.keptFromPurges(snap, n))
+		if change != nil && !r.bringsPurged(snap, n, change) {
 			change.Expect = current.GetRevision()
 			changes = append(changes, change)
 		}
@@ -113,9 +138,11 @@ func (r Records) DecideLate(snap *catalog.Snapshot, headquarters string, groups 
 }
 
 // answerLate adds the child's groups to the candidates of a tag, and settles it if all groups then agree. It moves no other
-// group. Such a group may show the backup's image because of a later rollback, and no longer knows that.
+// group. Such a group may show the backup's image because of a later rollback, and no longer knows that. kept is the result of
+// keptFromPurges.
 func (n *newest) answerLate(
 	snap *catalog.Snapshot, current *catalogv1.Record, headquarters string, groups []*catalogv1.Group,
+	kept []*treev1.ShownImage,
 ) *catalogv1.TakeBack {
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g *catalogv1.Group) bool {
 		return !catalog.MatchScope(g.GetDemand(), current.GetRepository())
@@ -125,13 +152,17 @@ func (n *newest) answerLate(
 	}
 	shown := n.newsFor(snap, current, groups)
 	if len(shown) == 0 {
-		return n.addPromotion(recovery.HistoryOf(snap), current)
+		history := recovery.HistoryOf(snap)
+		return cmp.Or(n.addReached(snap), n.addPromotion(history, current), n.confirm(history, current))
 	}
-	if !n.canBeUndecided(snap) || n.continuesRollout(snap, shown) {
+	if n.continuesRollout(snap, shown) {
+		return n.addReached(snap)
+	}
+	if !n.canBeUndecided(snap) {
 		return nil
 	}
 	history := recovery.HistoryOf(snap)
-	candidates, push := n.candidates(candidatesOf(current), shown), lastPush(current, headquarters)
+	candidates, push := n.candidates(candidatesOf(current), slices.Concat(shown, kept)), lastPush(current, headquarters)
 	if isDecidedAnew(history, current) { // a conflict
 		return n.keepUndecided(candidates, push)
 	}
@@ -166,6 +197,22 @@ func (n *newest) addPromotion(history recovery.History, current *catalogv1.Recor
 	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, digest)}
 }
 
+// confirm notes that an image was chosen again after the backup. The older purge that another child returns later
+// must not remove it. confirm returns nil unless the record is newer, and both records have only that image.
+func (n *newest) confirm(history recovery.History, current *catalogv1.Record) *catalogv1.TakeBack {
+	digest := catalog.TagDigest(current)
+	hasRollouts := NamesGroups(n.record) || NamesGroups(current)
+	if digest == "" || digest != catalog.TagDigest(n.record) || hasRollouts {
+		return nil
+	}
+
+	decided := n.decision(digest)
+	if history.Compare(decided, history.DecisionFor(current, digest)) <= 0 {
+		return nil
+	}
+	return &catalogv1.TakeBack{Record: current, Decided: decided}
+}
+
 // widenPin adds the child's groups that have a pin in a staged repository to its record. It returns nil if none is missing.
 func (n *newest) widenPin(history recovery.History, current *catalogv1.Record, groups []*catalogv1.Group) *catalogv1.TakeBack {
 	var missing []string
@@ -192,7 +239,8 @@ func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, grou
 	// The restore may have been finished a second time since the current image was pushed.
 	ranBeside := n.wasChosenAfter(snap.Recovery().GetFinishedAt()) || n.wasChosenAfter(current.GetPublishedAt())
 	isConflict := ranBeside && snap.ActiveRollout(catalog.RefOf(current)) == nil
-	isNews := false
+
+	isNews := isNewer && n.mayChangeOthers(current, groups)
 	for _, g := range groups {
 		path := g.GetPath()
 		if !grouppath.Within(path, n.children[0]) || recovery.IsUnknownAt(n.record, path) {
@@ -215,6 +263,20 @@ func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, grou
 		return nil
 	}
 	return shown
+}
+
+// mayChangeOthers reports whether the record may give the groups of other children another image than current does.
+func (n *newest) mayChangeOthers(current *catalogv1.Record, groups []*catalogv1.Group) bool {
+	hasOneImage := hasOnlyImage(n.record, catalog.TagDigest(n.record))
+	if NamesGroups(n.record) && !hasOneImage {
+		return !hasSameRollout(current, n.record)
+	}
+
+	// Any other record is the same for all groups.
+	differsAt := func(g *catalogv1.Group) bool {
+		return catalog.ShownBy(current, g.GetPath()) != catalog.ShownBy(n.record, g.GetPath())
+	}
+	return slices.ContainsFunc(groups, differsAt)
 }
 
 // wasChosenAfter reports whether somebody has pushed or promoted at the old headquarters after a time, which may be nil.

@@ -10524,7 +10524,11 @@ type TakeBack struct {
 	Expect uint64 `protobuf:"varint,4,opt,name=expect,proto3" json:"expect,omitempty"`
 	// undecided means that a person must still choose the image. The releases of the field record are added on top of
 	// those that headquarters has, and the base at headquarters does not change. It requires feature level 11.
-	Undecided     bool `protobuf:"varint,5,opt,name=undecided,proto3" json:"undecided,omitempty"`
+	Undecided bool `protobuf:"varint,5,opt,name=undecided,proto3" json:"undecided,omitempty"`
+	// reached, if it is not empty, means that the groups are only further in a rollout that headquarters still has. It
+	// lists the groups that have got its image since the backup. Only the name of the field record counts then, and
+	// decided is about the rollout's image. It requires feature level 12.
+	Reached       []string `protobuf:"bytes,6,rep,name=reached,proto3" json:"reached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10592,6 +10596,13 @@ func (x *TakeBack) GetUndecided() bool {
 		return x.Undecided
 	}
 	return false
+}
+
+func (x *TakeBack) GetReached() []string {
+	if x != nil {
+		return x.Reached
+	}
+	return nil
 }
 
 // Reason is a text of a rollout in a form that readers can translate. It is the stored form of fanout.tree.v1.Sentence.
@@ -11599,13 +11610,14 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x0ePHASE_REPLACED\x10\x04\"{\n" +
 	"\vSetRecovery\x123\n" +
 	"\x06expect\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\x06expect\x127\n" +
-	"\brecovery\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\xcf\x01\n" +
+	"\brecovery\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\xe9\x01\n" +
 	"\bTakeBack\x121\n" +
 	"\x06record\x18\x01 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\x125\n" +
 	"\adecided\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\x12#\n" +
 	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts\x12\x16\n" +
 	"\x06expect\x18\x04 \x01(\x04R\x06expect\x12\x1c\n" +
-	"\tundecided\x18\x05 \x01(\bR\tundecided\"q\n" +
+	"\tundecided\x18\x05 \x01(\bR\tundecided\x12\x18\n" +
+	"\areached\x18\x06 \x03(\tR\areached\"q\n" +
 	"\x06Reason\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12-\n" +

@@ -1,0 +1,96 @@
+package lost
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Purge returns the change that repeats a lost purge, and the author of the purge. rec is a verified
+// record from a child, and snap is the restored catalog. The result is nil if rec proves no purge, and if snap has
+// a later decision or the purge itself.
+func Purge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
+	history := recovery.HistoryOf(snap)
+	isEpochOfRecord := func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == ChangeOf(rec).Epoch }
+	i := slices.IndexFunc(history.Ancestors, isEpochOfRecord)
+	if i < 0 || rec.GetRevision() <= history.Ancestors[i].GetPosition().GetRevision() {
+		return nil, "" // the record is not a lost change
+	}
+
+	// The record may be newer than the purge, if a corrected image was pushed afterwards. So the purge is dated one
+	// revision before the record.
+	decided := ChangeOf(rec)
+	decided.Revision--
+
+	// Another child may have returned a later record, or a person has chosen an image since the restore.
+	restored, _ := snap.Get(catalog.RefOf(rec))
+	hasChangedSinceRestore := restored.GetRevision() > history.Ancestors[i].GetPosition().GetRevision()
+	isOutdated := hasChangedSinceRestore && history.Compare(lastDecision(history, restored), decided) >= 0
+	if isOutdated || catalog.IsPurge(restored) || wasPushedAgain(snap, restored, decided) {
+		return nil, ""
+	}
+
+	proof := proofOfPurge(snap, restored, rec)
+	if proof == nil {
+		return nil, ""
+	}
+
+	purge := &catalogv1.Unpublish{
+		Repository: rec.GetRepository(),
+		Tag:        rec.GetTag(),
+		Expect:     restored.GetRevision(),
+		Purge:      true,
+		Target:     rec.GetTarget(),
+		Decided:    decided,
+	}
+	return purge, proof.GetPublishedBy()
+}
+
+// wasPushedAgain reports whether a push has ended the purge of a restored record's image, after the given change. Such
+// a push leaves a plain tombstone under the ref of the image's pin.
+func wasPushedAgain(snap *catalog.Snapshot, restored *catalogv1.Record, purge *catalogv1.Decision) bool {
+	if restored == nil {
+		return false
+	}
+
+	history := recovery.HistoryOf(snap)
+	for _, image := range catalog.Content(restored) {
+		pin, _ := snap.Get(catalog.PinRef(restored.GetRepository(), image.Descriptor.GetDigest()))
+		hasEnded := catalog.Tombstone(pin) && !catalog.IsPurge(pin)
+		if hasEnded && history.Compare(lastDecision(history, pin), purge) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// proofOfPurge returns the record which proves that a ref must be purged in the restored catalog snap, or nil if
+// there is none. restored is the ref's record in snap, and may be nil. returned is its record from a child.
+func proofOfPurge(snap *catalog.Snapshot, restored, returned *catalogv1.Record) *catalogv1.Record {
+	isPurgedPin := catalog.Purges(returned, catalog.PinnedDigest(returned.GetTag()))
+	if isPurgedPin {
+		return returned
+	}
+	if restored == nil {
+		return nil
+	}
+
+	// A tag is purged only if its image in the backup is a purged one. The backup may have another image under
+	// the tag, which has not leaked.
+	for _, image := range catalog.Content(restored) {
+		digest := image.Descriptor.GetDigest()
+		if catalog.Purges(returned, digest) {
+			return returned
+		}
+
+		// The image may have been purged through its pin. That counts if the child's tag no longer has the image.
+		pin, _ := snap.Get(catalog.PinRef(returned.GetRepository(), digest))
+		hasDigest := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
+		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(returned), hasDigest) {
+			return pin
+		}
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package lost
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// TestRestore_Cases has the rare histories that TestRestore_Property has found. A command is written as its verb, and
+// then those of its tag, image and canary that it needs.
+func TestRestore_Cases(t *testing.T) {
+	const north, south = "hq/north", "hq/south"
+	for _, c := range []struct {
+		name, commands             string
+		backup, north, city, south int
+		early, late                []string
+	}{
+		{
+			name:     "a late tag keeps a purged image",
+			commands: "push live A, push live D, purge-image - D",
+			backup:   1, north: 3, city: 3, south: 3, late: []string{south, north},
+		},
+		{
+			name:     "an image is purged for the second time",
+			commands: "purge-image - C, push next C, purge-image - C, push next A",
+			backup:   0, north: 2, city: 2, south: 4, late: []string{north, south},
+		},
+		{
+			name:     "an older purge arrives after the image was pushed again",
+			commands: "push next A, purge next, push next A, push live A, purge live",
+			backup:   1, north: 2, city: 2, south: 5, late: []string{south, north},
+		},
+		{
+			name:     "a city has missed the wave that came after the backup",
+			commands: "push live B, promote live A hq/north/city, advance live",
+			backup:   2, north: 3, city: 0, south: 2, early: []string{north, south},
+		},
+		{
+			name:     "only an older answer names that city",
+			commands: "push live A, promote live B hq/north/city, advance live, advance live, advance live",
+			backup:   2, north: 3, city: 0, south: 5, early: []string{south}, late: []string{north},
+		},
+		{
+			name:     "the canary returns to the backup's image, and the others had a later one",
+			commands: "push live B, push live A, promote live B hq/south, advance live",
+			backup:   1, north: 2, city: 2, south: 4, early: []string{south, north},
+		},
+		{
+			name:     "the backup's image is deleted, and promoted again",
+			commands: "promote next D hq/north, advance next, abort next, delete next, promote next D hq/north/city",
+			backup:   3, north: 4, city: 4, south: 5, early: []string{south, north},
+		},
+		{
+			name:     "a late deletion changes only the groups of another province",
+			commands: "promote next A hq/north, advance next, abort next, delete next",
+			backup:   3, north: 0, city: 0, south: 4, late: []string{north, south},
+		},
+		{
+			name:     "a late rollout covers a purged image that another province still serves",
+			commands: "push next A, delete next, push next D, promote next B hq/south, advance next, purge-image - D",
+			backup:   2, north: 3, city: 3, south: 6, late: []string{south, north},
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m := foundedMachine(t)
+			history := []*catalog.Snapshot{m.Snapshot()}
+			for text := range strings.SplitSeq(c.commands, ", ") {
+				words := append(strings.Fields(text), "", "")
+				if err := m.run(command{Verb: words[0], Tag: words[1], Image: words[2], Canary: words[3]}); err != nil {
+					t.Fatalf("%s: %v", text, err)
+				}
+				history = append(history, m.Snapshot())
+			}
+
+			l := &loss{
+				t:        t,
+				history:  history,
+				backup:   c.backup,
+				reached:  map[string]int{north: c.north, "hq/north/city": c.city, south: c.south},
+				early:    c.early,
+				late:     c.late,
+				partSize: 1,
+			}
+			l.restore(m.now)
+		})
+	}
+}

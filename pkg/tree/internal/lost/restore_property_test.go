@@ -1,0 +1,304 @@
+package lost
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// TestRestore_Property cuts a history into a backup and the views of the groups, and restores it. The expected
+// results come only from that history:
+//
+//   - A site moves a tag only to an image that its group was given, and never behind what its province has returned.
+//   - In the end, each group gets what the newest surviving record says about it, or a person is told.
+//   - The newest state's purges are in effect, and no other image is purged.
+func TestRestore_Property(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		// A restore is quick, and its faults are rare. So each check tries many histories and cuts.
+		for range rapid.IntRange(1, 20).Draw(t, "histories") {
+			history, end := drawHistory(t)
+			for range rapid.IntRange(1, 20).Draw(t, "losses") {
+				drawLoss(t, history).restore(end)
+			}
+		}
+	})
+}
+
+// loss is what is left of a history after its headquarters was lost. Each number is an index into the history.
+type loss struct {
+	t       rapid.TB
+	history []*catalog.Snapshot
+	backup  int
+	// reached has the state that each group had received.
+	reached map[string]int
+	// early are the provinces that answer before the end of the restore, and late are the others.
+	early, late []string
+	// partSize is the number of records in one call.
+	partSize int
+
+	restored *machine
+	// serves has the digest of each tag at each group.
+	serves map[groupTag]string
+}
+
+type groupTag struct{ group, tag string }
+
+func drawLoss(t *rapid.T, history []*catalog.Snapshot) *loss {
+	last := len(history) - 1
+	l := &loss{t: t, history: history, reached: map[string]int{headquarters: last}}
+	l.backup = rapid.IntRange(0, last).Draw(t, "backup")
+
+	for _, group := range groups {
+		parent := l.reached[grouppath.Parent(group)]
+		l.reached[group] = parent - rapid.IntRange(0, parent).Draw(t, "lag of "+group)
+	}
+
+	order := rapid.Permutation(provinces).Draw(t, "order of answers")
+	inTime := rapid.IntRange(0, len(order)).Draw(t, "answers in time")
+	l.early, l.late = order[:inTime], order[inTime:]
+	l.partSize = rapid.SampledFrom([]int{100, 1}).Draw(t, "records in one call")
+	return l
+}
+
+// given returns the digest that a state of the history gives a group.
+func (l *loss) given(state int, group, tag string) string {
+	return catalog.ShownBy(recordOf(l.history[state], tag), group)
+}
+
+// newest returns the newest state that has survived.
+func (l *loss) newest() int {
+	newest := l.backup
+	for _, province := range provinces {
+		newest = max(newest, l.reached[province])
+	}
+	return newest
+}
+
+// restore does what the leader of a new headquarters does, and checks each result.
+func (l *loss) restore(lostAt time.Time) {
+	l.serves = map[groupTag]string{}
+	for _, group := range groups {
+		for _, tag := range tags {
+			l.serves[groupTag{group, tag}] = l.given(l.reached[group], group, tag)
+		}
+	}
+	l.load(lostAt)
+
+	returned := NewRecords()
+	for _, province := range l.early {
+		for _, rec := range l.answerOf(province) {
+			l.receive(returned, province, rec)
+		}
+	}
+	changes, _ := returned.Decide(l.restored.Snapshot(), headquarters, knownGroups())
+	l.takeBack(changes)
+	l.finish()
+
+	following := slices.Clone(l.early)
+	l.follow(following)
+	for _, province := range l.late {
+		for part := range slices.Chunk(l.answerOf(province), l.partSize) {
+			returned.Clear()
+			for _, rec := range part {
+				l.receive(returned, province, rec)
+			}
+			l.takeBack(returned.DecideLate(l.restored.Snapshot(), headquarters, knownGroups()))
+		}
+
+		following = append(following, province)
+		l.follow(following)
+	}
+
+	l.checkTags()
+	l.checkPurges()
+}
+
+func knownGroups() (known []*catalogv1.Group) {
+	everything := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
+	for _, path := range groups {
+		known = append(known, &catalogv1.Group{Path: path, Demand: everything})
+	}
+	return known
+}
+
+// load restores the backup on a new machine.
+func (l *loss) load(lostAt time.Time) {
+	saved := l.history[l.backup]
+	l.restored = newMachine(l.t, lostAt.Add(time.Hour))
+	l.restored.must(&catalogv1.Change{Kind: &catalogv1.Change_RestoreCatalog{RestoreCatalog: &catalogv1.RestoreCatalog{
+		Id:        "restore",
+		Begin:     true,
+		End:       true,
+		Epoch:     "new",
+		Ancestors: []*catalogv1.Ancestor{{Position: saved.Position(), Whole: true}},
+		Records:   slices.Collect(saved.Since(0)),
+		Rollouts:  saved.Rollouts(),
+		Policies:  saved.Policies(),
+		Recovery:  &catalogv1.Recovery{Phase: catalogv1.Recovery_PHASE_WAITING},
+	}}})
+}
+
+// answerOf returns the lost records of a province, in the order in which it sends them.
+func (l *loss) answerOf(province string) []*catalogv1.Record {
+	var purgedPins, purgedTags, others []*catalogv1.Record
+	for rec := range l.history[l.reached[province]].Since(l.history[l.backup].Position().GetRevision()) {
+		signed := catalog.WithSignature(catalog.Within(rec, province), &catalogv1.Signature{Epoch: oldEpoch})
+		switch {
+		case !catalog.IsPurge(rec):
+			others = append(others, signed)
+		case catalog.IsPin(rec):
+			purgedPins = append(purgedPins, signed)
+		default:
+			purgedTags = append(purgedTags, signed)
+		}
+	}
+	return slices.Concat(purgedPins, purgedTags, others)
+}
+
+// receive repeats the purge that a record proves, and collects the record.
+func (l *loss) receive(returned Records, province string, rec *catalogv1.Record) {
+	if purge, _ := Purge(l.restored.Snapshot(), rec); purge != nil {
+		l.propose(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: purge}})
+	}
+	returned.Add(recovery.HistoryOf(l.restored.Snapshot()), province, rec)
+}
+
+func (l *loss) takeBack(changes []*catalogv1.TakeBack) {
+	for _, change := range changes {
+		l.propose(&catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: change}})
+	}
+}
+
+// propose applies a change. The leader only logs a refusal, so the checks must find its effects.
+func (l *loss) propose(change *catalogv1.Change) {
+	if err := l.restored.apply(change); err != nil {
+		l.t.Logf("refused: %v", err)
+	}
+}
+
+func (l *loss) finish() {
+	l.restored.must(&catalogv1.Change{Kind: &catalogv1.Change_SetRecovery{SetRecovery: &catalogv1.SetRecovery{
+		Expect:   l.restored.Snapshot().Recovery(),
+		Recovery: &catalogv1.Recovery{Succession: 1},
+	}}})
+}
+
+// follow lets the sites in some provinces follow the restored catalog, and checks each move of a tag.
+func (l *loss) follow(following []string) {
+	for _, province := range following {
+		for _, group := range groups {
+			if !grouppath.Within(group, province) {
+				continue
+			}
+			for _, tag := range tags {
+				l.followTag(province, group, tag)
+			}
+		}
+	}
+}
+
+func (l *loss) followTag(province, group, tag string) {
+	served := l.serves[groupTag{group, tag}]
+	wanted := catalog.ShownBy(recordOf(l.restored.Snapshot(), tag), group)
+	if served == wanted || l.keeps(group, tag) {
+		return
+	}
+	l.serves[groupTag{group, tag}] = wanted
+
+	if !l.wasGivenSince(max(l.backup, l.reached[province]), group, tag, wanted) {
+		l.t.Fatalf("%s moves %s from %s to %s, which its province has left behind or never had", group, tag, nameOf(served), nameOf(wanted))
+	}
+}
+
+// wasGivenSince reports whether a state from first to the newest surviving one gives a group a digest.
+func (l *loss) wasGivenSince(first int, group, tag, digest string) bool {
+	for state := first; state <= l.newest(); state++ {
+		if l.given(state, group, tag) == digest {
+			return true
+		}
+	}
+	return false
+}
+
+// newestAbout returns the newest state whose record of a tag has survived, and says what a group gets. The record of
+// a rollout says that only about the groups of the province that has it.
+func (l *loss) newestAbout(group, tag string) int {
+	newest := l.backup
+	for _, province := range provinces {
+		state := l.reached[province]
+		if grouppath.Within(group, province) || !NamesGroups(recordOf(l.history[state], tag)) {
+			newest = max(newest, state)
+		}
+	}
+	return newest
+}
+
+// keeps reports whether the site of a group keeps its tag, and reports a difference instead.
+func (l *loss) keeps(group, tag string) bool {
+	snap := l.restored.Snapshot()
+	history := recovery.HistoryOf(snap)
+	rec := recordOf(snap, tag)
+	served := l.serves[groupTag{group, tag}]
+	wanted := catalog.ShownBy(rec, group)
+	if rec == nil || history.KeepsServed(rec, group, served, wanted) {
+		return true
+	}
+
+	own := recordOf(l.history[l.reached[group]], tag)
+	hasMoved := served != catalog.ShownBy(own, group)
+	delivered := &catalogv1.Decision{Digest: served, Epoch: oldEpoch, Revision: own.GetRevision()}
+	return !hasMoved && history.KeepsDelivered(delivered, catalog.Project(rec, group), wanted)
+}
+
+// checkTags checks that each tag is as its newest surviving record says, unless it waits for a person.
+func (l *loss) checkTags() {
+	snap := l.restored.Snapshot()
+	for _, tag := range tags {
+		rec := recordOf(snap, tag)
+		waitsForPerson := recovery.IsUndecided(rec) || snap.ActiveRollout(refOf(tag)) != nil
+		if waitsForPerson {
+			continue
+		}
+
+		for _, group := range groups {
+			got := catalog.ShownBy(rec, group)
+			state := l.newestAbout(group, tag)
+			if !l.wasGivenSince(state, group, tag, got) {
+				l.t.Fatalf("%s gets %s as %s, but state %d has survived, which gives it %s",
+					group, tag, nameOf(got), state, nameOf(l.given(state, group, tag)))
+			}
+		}
+	}
+}
+
+// checkPurges checks that the restore has neither lost a purge nor invented one. A tag that waits for a person may
+// still keep a purged image.
+func (l *loss) checkPurges() {
+	snap := l.restored.Snapshot()
+	newest := l.history[l.newest()]
+	for _, image := range images {
+		digest := digestOf(image)
+		isPurged := snap.Purged(repository, digest)
+
+		for _, tag := range tags {
+			for _, group := range groups {
+				isNeeded := l.given(l.newest(), group, tag) == digest && l.given(l.newestAbout(group, tag), group, tag) == digest
+				if isPurged && isNeeded {
+					l.t.Fatalf("%s is purged, although %s should serve it as %s", image, group, tag)
+				}
+			}
+		}
+
+		pin, _ := snap.Get(catalog.PinRef(repository, digest))
+		if newest.Purged(repository, digest) && !catalog.Purges(pin, digest) {
+			l.t.Fatalf("the purge of %s is lost", image)
+		}
+	}
+}
