@@ -55,6 +55,7 @@ func (a *Agent) treeConfig() tree.Config {
 
 	treeCfg.Dial = a.Peers.Conn
 	treeCfg.DialTunnel = a.Peers.Tunnel
+	treeCfg.DialFormer = a.Peers.Former
 	treeCfg.AuthorizePeer = func(ctx context.Context, group, site string) error {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
 	}

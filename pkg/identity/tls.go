@@ -42,6 +42,16 @@ func (s *Source) ClientTLS(allow func(ID) error) *tls.Config {
 	}
 }
 
+// ClientTLSAllowingRevoked is like ClientTLS, but does not apply the function that was set with Refuse. So the
+// server may have a revoked certificate. The client must send it no secrets, and must not act on its answers.
+func (s *Source) ClientTLSAllowingRevoked(allow func(ID) error) *tls.Config {
+	conf := s.ClientTLS(allow)
+	conf.VerifyConnection = func(cs tls.ConnectionState) error {
+		return verifyPeer(s.files.Env, cs, s.refreshed().bundle, allow)
+	}
+	return conf
+}
+
 // verify verifies a peer's certificate against the current authorities, checks its ID with allow, which may be
 // nil, and applies the function that was set with Refuse.
 func (s *Source) verify(cs tls.ConnectionState, allow func(ID) error) error {

@@ -134,7 +134,7 @@ func (l *leadership) receiveFromChild(child *child, stream attachServerStream, s
 		// group follows it. If this child is that group, the wait is over.
 		isFirstFollower := sender.welcomedFirstFollower.Swap(false)
 		if isFirstFollower {
-			if err := l.stopAwaiting(live.ctx); err != nil {
+			if err := l.noteFirstFollower(live.ctx); err != nil {
 				return err
 			}
 		}

@@ -112,6 +112,10 @@ type Config struct {
 	// parent calls it. Content passes through tunnels, and the messages on Dial's connection must not wait behind
 	// content. So DialTunnel should return a separate connection. The default is Dial.
 	DialTunnel func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
+	// DialFormer returns a connection to an address at which a former headquarters may run. It should accept a
+	// server whose certificate was revoked, since such a headquarters must learn of its successor, too. The node
+	// sends only the successor's proof on this connection. The default is Dial.
+	DialFormer func(ctx context.Context, addr string) (grpc.ClientConnInterface, error)
 	// AuthorizePeer returns an error if the peer in ctx may not act for the given group and site. ctx has the
 	// peer as defined by gRPC's package peer. If AuthorizePeer is nil, every peer is accepted.
 	AuthorizePeer func(ctx context.Context, group, site string) error
@@ -348,6 +352,9 @@ func (c *Config) setDefaults() {
 	}
 	if c.DialTunnel == nil {
 		c.DialTunnel = c.Dial
+	}
+	if c.DialFormer == nil {
+		c.DialFormer = c.Dial
 	}
 	c.Timeouts = c.Timeouts.withDefaults()
 }

@@ -70,6 +70,8 @@ type leadership struct {
 	// remindLock is held while a restored headquarters repeats lost revocations of certificates. A child returns
 	// them in a Remind call.
 	remindLock wait.Lock
+	// predecessors has the addresses at which the last visitPredecessors has found the former headquarters.
+	predecessors atomic.Pointer[[]string]
 
 	// wake triggers a round of reconcile, the loop that brings the catalog and the roster up to date.
 	wake notify.Notifier

@@ -201,7 +201,7 @@ func (l *leadership) restorePartError(err error, number, total int) error {
 
 // newRecovery returns the Recovery with which the restore of a saved catalog begins.
 func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
-	formerAddresses := slices.Concat(saved.Recovery().GetFormerAddresses(), n.Catalog().Recovery().GetFormerAddresses())
+	formerAddresses := slices.Concat(unreplacedAddresses(saved.Recovery()), unreplacedAddresses(n.Catalog().Recovery()))
 	state := &catalogv1.Recovery{
 		Phase:           catalogv1.Recovery_PHASE_LOADING,
 		Held:            slices.Clone(saved.Recovery().GetHeld()),
@@ -220,6 +220,15 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	}
 	state.FormerAddresses = slices.Compact(slices.Sorted(slices.Values(state.FormerAddresses)))
 	return state
+}
+
+// unreplacedAddresses returns the addresses of the former headquarters if no group has followed its successor yet,
+// and otherwise nil. Until then, the former headquarters is the real one, also for a further restore.
+func unreplacedAddresses(r *catalogv1.Recovery) []string {
+	if recovery.IsPending(r) || recovery.IsUnfollowed(r) {
+		return r.GetFormerAddresses()
+	}
+	return nil
 }
 
 // adoptedRecords converts the records from the catalog of a group below into records of headquarters. While it

@@ -64,9 +64,11 @@ func (s *service) Identify(ctx context.Context, req *treev1.IdentifyRequest) (*t
 	isBelow := caller.IsSite() && grouppath.Below(caller.Group, self.GetGroup())
 	switch {
 	case !usesTLS || isMember:
-		// The caller may be a restored headquarters that asks whether this headquarters is alive, so record
-		// the request. If this headquarters is itself a successor, add the proof of that to the answer.
+		// The caller may be a restored headquarters that asks whether this headquarters is alive, or that
+		// proves that it has taken over. If this headquarters is itself a successor, add the proof of that to the
+		// answer.
 		s.node.noteClaimant(snap, req)
+		s.node.noteTakeover(ctx, snap, caller.Site, req.GetSuccessor())
 		self.Successor = s.node.successorProof(snap)
 		return self, nil
 	case isBelow:

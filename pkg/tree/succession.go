@@ -315,7 +315,7 @@ func (a *attachClient) notifyEachFormer(ctx context.Context, addrs []string, suc
 
 // notifyFormer proves to the agent at addr that this group follows a successor, if that agent belongs to a
 // former headquarters. successorAddr is the address of the successor. If it is empty, an address that the
-// parent has advertised is sent.
+// parent has advertised is sent. The agent's certificate may be revoked.
 //
 // It reports whether addr needs no further attempt: the agent has accepted the proof, or it belongs to the
 // successor itself.
@@ -328,7 +328,13 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Call)
 	defer cancel()
-	answer := n.identifyPeer(ctx, addr, &treev1.IdentifyRequest{})
+	conn, err := n.cfg.DialFormer(ctx, addr)
+	if err != nil {
+		return false
+	}
+	former := treev1.NewTreeServiceClient(conn)
+
+	answer, _ := former.Identify(ctx, &treev1.IdentifyRequest{}) // nil if the call fails
 	if !isSuccessorOf(newest, answer.GetEpoch()) {
 		// The agent does not answer, or is no former headquarters. Give up only if it belongs to the successor.
 		return answer.GetEpoch() == newest.Epoch
@@ -339,11 +345,7 @@ func (a *attachClient) notifyFormer(ctx context.Context, addr, successorAddr str
 		successorAddr = learned[0]
 	}
 
-	conn, err := n.cfg.Dial(ctx, addr)
-	if err != nil {
-		return false
-	}
-	_, err = treev1.NewTreeServiceClient(conn).Remind(ctx, &treev1.RemindRequest{
+	_, err = former.Remind(ctx, &treev1.RemindRequest{
 		Group:            n.cfg.Group,
 		Site:             n.cfg.Site,
 		Successor:        n.trust.current(),

@@ -26,7 +26,8 @@ import (
 //   - Until then, the successor is "unfollowed", and waits for one of its "awaited groups". If it learns that the
 //     former headquarters is alive, it suspends itself (yieldToFormer).
 //   - After that, the successor can prove its role with its signed newest revision (successorProof). When the
-//     former headquarters sees that proof, it stops for good (noteSuccessor).
+//     former headquarters sees that proof, it stops for good (noteSuccessor). The successor keeps calling the
+//     old addresses, and reports those at which the former headquarters still runs (visitPredecessors).
 //
 // A "province" is a group directly below headquarters. The whole model is in
 // internal/rules/recovery/DESIGN.md.
@@ -39,7 +40,7 @@ type contact struct {
 
 // watchOtherHeadquarters runs at the leader of headquarters until its term ends. A successor that no group
 // follows looks for the former headquarters. A headquarters that all its groups have left looks for a
-// successor.
+// successor. A successor that groups follow calls its predecessors.
 func (l *leadership) watchOtherHeadquarters() {
 	// The loop begins with a pause, because the groups need some time to find a new leader.
 	for pause(l.ctx, l.node.cfg.Timeouts.Probe) {
@@ -61,6 +62,8 @@ func (l *leadership) watchOtherHeadquarters() {
 		if err != nil && l.ctx.Err() == nil {
 			l.node.log.Warn("looking for another headquarters", "error", err)
 		}
+
+		l.visitPredecessors(l.ctx, l.node.Catalog())
 	}
 }
 
@@ -109,8 +112,18 @@ func (l *leadership) yieldToFormer(ctx context.Context, addr string) error {
 	})
 }
 
-// stopAwaiting ends a successor's wait for the first group that follows it. The successor then no longer looks
-// for the former headquarters.
+// noteFirstFollower ends a successor's wait, because an awaited group follows it. The successor then no longer
+// yields to the former headquarters. It keeps the addresses of that one for visitPredecessors.
+func (l *leadership) noteFirstFollower(ctx context.Context) error {
+	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
+		if recovery.IsUnfollowed(r) {
+			r.AwaitedGroups = nil
+		}
+	})
+}
+
+// stopAwaiting ends a successor's wait, because no group is left that could follow it. The successor may be a
+// drill, so it never calls the former headquarters again.
 func (l *leadership) stopAwaiting(ctx context.Context) error {
 	return l.changeRecovery(ctx, leaderActor, func(r *catalogv1.Recovery) {
 		if recovery.IsUnfollowed(r) {

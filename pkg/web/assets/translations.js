@@ -596,6 +596,8 @@ export const translations = {
   "running-too-many": ["较新的上线单向该分组查询的镜像过多"],
   "second-headquarters": ["{0} 上运行着第二个总部；没有分组跟随它，它已暂停"],
   "fix-second-headquarters": ["请停止它的 Agent；若它原是备用节点，请删除其配置和数据后重新添加"],
+  "predecessor-runs": ["旧总部仍在 {0} 上运行，推送到那里的镜像不会到达任何站点"],
+  "fix-predecessor-runs": ["请停止它的 Agent，或让它的机器作为新成员加入本总部"],
   "serves-dropped": ["{0}，且不再接收该仓库；详见 fanoutctl why"],
   "serves-in-shadow": ["{0}，该镜像在那里处于影子模式"],
   "serves-release": ["站点 {0} 仍以 {1} 提供该版本"],

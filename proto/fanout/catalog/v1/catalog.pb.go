@@ -10323,7 +10323,8 @@ type Recovery struct {
 	// replaces are the epochs of other successors that a person has rejected. A successor is a headquarters that was
 	// restored to replace an earlier one.
 	Replaces []string `protobuf:"bytes,3,rep,name=replaces,proto3" json:"replaces,omitempty"`
-	// former_addresses are the fabric addresses of the headquarters that was saved.
+	// former_addresses are the fabric addresses of the headquarters that was saved. They stay after the restore if an
+	// awaited group has followed.
 	FormerAddresses []string `protobuf:"bytes,4,rep,name=former_addresses,json=formerAddresses,proto3" json:"former_addresses,omitempty"`
 	// held are patterns of the repositories that may have lost their policy in the restore. Pushes to such a
 	// repository wait as long as it has no policy.

@@ -5847,7 +5847,9 @@ type IdentifyRequest struct {
 	// claimant is the fabric address of the caller, if that is a restored headquarters which no group has followed.
 	Claimant string `protobuf:"bytes,1,opt,name=claimant,proto3" json:"claimant,omitempty"`
 	// claimed_epoch is the epoch that the restored headquarters would replace.
-	ClaimedEpoch  string `protobuf:"bytes,2,opt,name=claimed_epoch,json=claimedEpoch,proto3" json:"claimed_epoch,omitempty"`
+	ClaimedEpoch string `protobuf:"bytes,2,opt,name=claimed_epoch,json=claimedEpoch,proto3" json:"claimed_epoch,omitempty"`
+	// successor is the signed revision of the caller, if that is a restored headquarters which groups follow.
+	Successor     *Trust `protobuf:"bytes,3,opt,name=successor,proto3" json:"successor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5894,6 +5896,13 @@ func (x *IdentifyRequest) GetClaimedEpoch() string {
 		return x.ClaimedEpoch
 	}
 	return ""
+}
+
+func (x *IdentifyRequest) GetSuccessor() *Trust {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
 }
 
 // IdentifyResponse identifies an agent.
@@ -7431,10 +7440,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x121\n" +
-	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"R\n" +
+	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"\x87\x01\n" +
 	"\x0fIdentifyRequest\x12\x1a\n" +
 	"\bclaimant\x18\x01 \x01(\tR\bclaimant\x12#\n" +
-	"\rclaimed_epoch\x18\x02 \x01(\tR\fclaimedEpoch\"\xc2\x05\n" +
+	"\rclaimed_epoch\x18\x02 \x01(\tR\fclaimedEpoch\x123\n" +
+	"\tsuccessor\x18\x03 \x01(\v2\x15.fanout.tree.v1.TrustR\tsuccessor\"\xc2\x05\n" +
 	"\x10IdentifyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12 \n" +
@@ -7799,47 +7809,48 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	100, // 130: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
 	61,  // 131: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
 	81,  // 132: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	79,  // 133: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	80,  // 134: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	8,   // 135: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
-	65,  // 136: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	62,  // 137: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	66,  // 138: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	99,  // 139: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	63,  // 140: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	67,  // 141: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	90,  // 142: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	101, // 143: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
-	72,  // 144: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	72,  // 145: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	73,  // 146: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	16,  // 147: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	55,  // 148: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	59,  // 149: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	11,  // 150: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	9,   // 151: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	13,  // 152: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	62,  // 153: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	6,   // 154: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	4,   // 155: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	2,   // 156: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
-	0,   // 157: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	19,  // 158: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	57,  // 159: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	60,  // 160: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	12,  // 161: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	10,  // 162: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	15,  // 163: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	63,  // 164: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	7,   // 165: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	5,   // 166: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	3,   // 167: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
-	1,   // 168: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	158, // [158:169] is the sub-list for method output_type
-	147, // [147:158] is the sub-list for method input_type
-	147, // [147:147] is the sub-list for extension type_name
-	147, // [147:147] is the sub-list for extension extendee
-	0,   // [0:147] is the sub-list for field type_name
+	8,   // 133: fanout.tree.v1.IdentifyRequest.successor:type_name -> fanout.tree.v1.Trust
+	79,  // 134: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	80,  // 135: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	8,   // 136: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
+	65,  // 137: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	62,  // 138: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	66,  // 139: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	99,  // 140: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	63,  // 141: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	67,  // 142: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	90,  // 143: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	101, // 144: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
+	72,  // 145: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	72,  // 146: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	73,  // 147: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	16,  // 148: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	55,  // 149: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	59,  // 150: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	11,  // 151: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	9,   // 152: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	13,  // 153: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	62,  // 154: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	6,   // 155: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	4,   // 156: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	2,   // 157: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	0,   // 158: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	19,  // 159: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	57,  // 160: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	60,  // 161: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	12,  // 162: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	10,  // 163: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	15,  // 164: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	63,  // 165: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	7,   // 166: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	5,   // 167: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	3,   // 168: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	1,   // 169: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	159, // [159:170] is the sub-list for method output_type
+	148, // [148:159] is the sub-list for method input_type
+	148, // [148:148] is the sub-list for extension type_name
+	148, // [148:148] is the sub-list for extension extendee
+	0,   // [0:148] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }

@@ -7,7 +7,9 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -45,6 +47,9 @@ func (s *Base) addFailoverInfo(ctx context.Context, confirm bool, resp *adminv1.
 func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	if s.Node.Removed() {
 		return s.Node.RemovedReason()
+	}
+	if state := s.Node.Catalog().Recovery(); recovery.IsReplaced(state) {
+		return causes.Replaced(state.GetSuccessor()).GetSummary()
 	}
 	if why := s.Router.WhyNoLeader(); why != "" {
 		return why

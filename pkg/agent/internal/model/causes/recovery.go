@@ -110,6 +110,14 @@ func SecondHeadquarters(addr string) *treev1.Trouble {
 		sentence.New("fix-second-headquarters", "stop its agent; if it was a standby, remove its configuration and its data, and add it again"))
 }
 
+// PredecessorRuns explains that members of the headquarters which this one has replaced still run at addrs.
+func PredecessorRuns(addrs []string) *treev1.Trouble {
+	return New(cause.SecondHeadquarters,
+		sentence.New("predecessor-runs", "the old headquarters still runs at %s, and a push to it reaches no site",
+			sentence.List(addrs, maxNamedAfterRestore)),
+		sentence.New("fix-predecessor-runs", "stop its agents, or let its machines join this headquarters as new members"))
+}
+
 // DataLost explains that headquarters once had a catalog, but that its data directory contains none now.
 func DataLost(dataDir string) *treev1.Trouble {
 	return New(cause.DataLost,

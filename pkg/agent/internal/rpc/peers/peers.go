@@ -39,6 +39,8 @@ const (
 	laneControl lane = iota
 	// laneTunnel carries the tunnels through which a parent group calls its children.
 	laneTunnel
+	// laneFormer carries the calls to a former headquarters. It is the only lane that accepts a revoked server.
+	laneFormer
 	// laneContent carries content. Higher values are the additional connections for content on long links.
 	laneContent
 )
@@ -141,6 +143,12 @@ func (p *Peers) Tunnel(_ context.Context, addr string) (grpc.ClientConnInterface
 	return p.connInLane(laneTunnel, addr)
 }
 
+// Former returns the connection to an address at which a former headquarters may run. Unlike all other connections,
+// it accepts a server whose certificate was revoked. It is only for tree.Config.DialFormer.
+func (p *Peers) Former(_ context.Context, addr string) (grpc.ClientConnInterface, error) {
+	return p.connInLane(laneFormer, addr)
+}
+
 // connInLane returns the connection to an address in a lane, and creates it if the pool has none.
 func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, error) {
 	key := peerKey{addr, lane}
@@ -168,7 +176,7 @@ func (p *Peers) connInLane(lane lane, addr string) (grpc.ClientConnInterface, er
 
 // newConn creates a connection, without adding it to the pool.
 func (p *Peers) newConn(lane lane, addr string) (*grpc.ClientConn, error) {
-	creds, err := p.credentialsFor(addr)
+	creds, err := p.credentialsFor(lane, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +199,10 @@ func (p *Peers) newConn(lane lane, addr string) (*grpc.ClientConn, error) {
 }
 
 // credentialsFor returns the credentials for a connection. Without TLS, only loopback addresses are allowed.
-func (p *Peers) credentialsFor(addr string) (credentials.TransportCredentials, error) {
+func (p *Peers) credentialsFor(lane lane, addr string) (credentials.TransportCredentials, error) {
+	if p.identity != nil && lane == laneFormer {
+		return credentials.NewTLS(p.identity.ClientTLSAllowingRevoked(p.checkRelated)), nil
+	}
 	if p.identity != nil {
 		tlsConfig := p.identity.ClientTLS(p.checkRelated)
 		return p.identity.Watched(credentials.NewTLS(tlsConfig), p.checkRelated), nil

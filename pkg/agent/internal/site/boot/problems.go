@@ -67,6 +67,9 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 	if addr := l.Node.SecondHeadquarters(); addr != "" {
 		out = append(out, causes.SecondHeadquarters(addr))
 	}
+	if addrs := l.Node.Predecessors(); len(addrs) > 0 {
+		out = append(out, causes.PredecessorRuns(addrs))
+	}
 
 	// A restore may have lost the policies of some repositories, which Recovery.Held lists. Pushes to such a
 	// repository wait until it has a policy again.
