@@ -164,6 +164,7 @@ func (m Member) facts() *adminv1.TreeMember {
 		},
 		OtherTroubles:      conditionsOf(m.OtherCauses),
 		RegistryType:       m.RegistryType,
+		Standby:            m.Standby,
 		Faults:             nonEmpty(m.Faults),
 		RegistryOpen:       m.RegistryOpen,
 		RegistryOpenSince:  timestampOrNil(m.RegistryOpenSince),

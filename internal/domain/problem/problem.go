@@ -108,6 +108,7 @@ func List(facts Facts) []Problem {
 		l.addUnlistedProjects(g)
 		l.addSafekeeping(g)
 		l.addMemberDifferences(g)
+		l.addOldStandbys(g)
 	}
 
 	l.addOpenProjects()

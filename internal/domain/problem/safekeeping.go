@@ -99,6 +99,31 @@ func (l *list) addMemberDifferences(g *group) {
 	}
 }
 
+// addOldStandbys adds a problem for each standby that reports no checksums, although another member does. Such an
+// agent is too old to get the passwords for pushes, and addMemberDifferences can't see what else it lacks.
+func (l *list) addOldStandbys(g *group) {
+	hasChecksums := func(s *site) bool { return len(s.Safekeeping.GetChecksums()) > 0 }
+	if !slices.ContainsFunc(g.Members, hasChecksums) {
+		return
+	}
+
+	for _, s := range g.Members {
+		hasReported := s.Safekeeping != nil && !states.OfSite(s).IsSilent()
+		if !s.Standby || !hasReported || hasChecksums(s) {
+			continue
+		}
+
+		l.add(Problem{
+			Cause:    cause.StandbyNotReady,
+			Severity: Warning,
+			Subject:  Subject{Group: g.Group, Site: s.Site},
+			Summary: sentence.New("standby-too-old",
+				"the standby is too old to take over fully: it may lack the passwords for pushes, and other settings"),
+			Fix: sentence.New("fix-standby-too-old", "upgrade its agent; status then names what it lacks"),
+		})
+	}
+}
+
 // MemberChecksums contains the checksums of the configuration values that should be equal at all members of a
 // group. The outer map is indexed by the site, and the inner map by the configuration key. A key that does not
 // apply to a member is absent.

@@ -42,3 +42,29 @@ func TestMembersDiffer(t *testing.T) {
 		}
 	}
 }
+
+func TestStandbyTooOld(t *testing.T) {
+	current := &treev1.Safekeeping{Checksums: map[string]string{"notify": "1"}}
+	old := &treev1.Safekeeping{}
+	for name, tt := range map[string]struct {
+		leader *treev1.Safekeeping
+		other  *adminv1.TreeMember
+		want   bool
+	}{
+		"an old standby":      {current, &adminv1.TreeMember{Standby: true, State: "witness", Safekeeping: old}, true},
+		"a current standby":   {current, &adminv1.TreeMember{Standby: true, State: "witness", Safekeeping: current}, false},
+		"a silent standby":    {current, &adminv1.TreeMember{Standby: true, State: "unreachable", Safekeeping: old}, false},
+		"an old witness":      {current, &adminv1.TreeMember{State: "witness", Safekeeping: old}, false},
+		"all members are old": {old, &adminv1.TreeMember{Standby: true, State: "witness", Safekeeping: old}, false},
+	} {
+		tt.other.Site = "dr"
+		leader := &adminv1.TreeMember{Site: "hq-a", State: "synced", Safekeeping: tt.leader}
+		hq := &adminv1.TreeGroup{Group: "hq", Members: []*adminv1.TreeMember{leader, tt.other}}
+
+		problems := List(Facts{Tree: &adminv1.TreeResponse{AsOf: timestamppb.Now(), Groups: []*adminv1.TreeGroup{hq}}})
+		got := slices.ContainsFunc(problems, func(p Problem) bool { return p.ID() == "standby-not-ready:hq:dr" })
+		if got != tt.want {
+			t.Errorf("%s: got %+v", name, problems)
+		}
+	}
+}

@@ -662,6 +662,8 @@ export const translations = {
   "members-differ": ["它与 {0} 在这些配置项上不一致：{1}"],
   "fix-members-differ": ["在所有成员和灾备节点上重复最近的修改；doctor 会指出哪个 htpasswd 或签名密钥是最新的"],
   "standby-votes": ["已设置 raft.standby，但该成员有投票权；请把它移出分组，再重新加入", "raft.standby is set, but this member has a vote; remove it from the group, and let it join again"],
+  "standby-too-old": ["灾备节点的版本太旧，无法完整接管：它可能缺少推送密码和其他设置"],
+  "fix-standby-too-old": ["请升级它的 Agent；之后 status 会指出它缺少什么"],
   "started-despite-rollback": ["已开始，其中包含曾被回滚的镜像：{0}", "started although images were rolled back: %s"],
   "starting": ["Agent 刚启动，正在读取分组的日志", "the agent has just started, and reads the log of its group"],
   "state": ["{0}"],
