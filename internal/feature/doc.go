@@ -92,4 +92,5 @@
 //   - A wave can have checks that are repeated while it runs: see rollout_during.go.
 //   - A pause stops deadlines, and a failure during a pause ends if the group recovers: see advancer.staysFailed.
 //   - If an earlier wave stops a rollout, that wave is the one that has failed: see edit.closeWaves.
+//   - The reason of a failed check names the member that has asked: see gateReason.
 package feature

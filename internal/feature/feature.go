@@ -104,4 +104,6 @@ const (
 	RevisionRanges = 12
 	// RecoverWaves lets a restored rollout take back the groups that it has reached after the backup.
 	RecoverWaves = 12
+	// CheckAskedBy makes the reason of a failed check name the member that has sent its last request.
+	CheckAskedBy = 12
 )

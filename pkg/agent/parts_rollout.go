@@ -12,6 +12,7 @@ import (
 func (a *Agent) buildRollout() (err error) {
 	cfg := rollout.Config{
 		Group:        a.Config.Group,
+		Site:         a.Config.Site,
 		Headquarters: a.Config.Headquarters(),
 		Rollouts:     a.Config.Rollouts,
 		Notify:       a.notify,

@@ -235,7 +235,7 @@ func testPromoteGates(t *testing.T) {
 		if gate.Result != "failed" || gate.WaitedSeconds < 3 || gate.WaitedSeconds > 30 {
 			t.Errorf("%s: %+v", g.tag, gate)
 		}
-		if err := checkContains(doc.Waves[0].Reason, append(g.words, "no answer of 2xx within 3s", g.url)...); err != nil {
+		if err := checkContains(doc.Waves[0].Reason, append(g.words, "no answer of 2xx within 3s", g.url, "asked by hq-a")...); err != nil {
 			t.Errorf("%s: %v", g.tag, err)
 		}
 		if err := hq.checkGone("app/web:" + g.tag); err != nil {

@@ -474,14 +474,25 @@ func gateStateOf(w *catalogv1.RolloutWave, after bool, index int) *catalogv1.Rol
 // gateReason describes why a gate has failed. g is the state of the gate.
 func gateReason(gate *catalogv1.Gate, g *catalogv1.RolloutGate) *storedtext.Text {
 	c := gate.GetCheck()
+	if c == nil {
+		return withUserReason(storedtext.New("rejected-by", "rejected by %s", g.By), g.Detail)
+	}
+
+	// Each member has its own secrets and its own network, so the same check may pass at another one.
+	reason := checkReason(c, g)
+	if g.AskedBy == "" {
+		return reason
+	}
+	return storedtext.New("check-asked-by", "%s (asked by %s)", reason, g.AskedBy)
+}
+
+// checkReason describes why a check has failed. g is the state of its gate.
+func checkReason(c *catalogv1.Check, g *catalogv1.RolloutGate) *storedtext.Text {
 	if Conditional(c) || g.During {
 		return conditionReason(c, g)
 	}
-	if c != nil {
-		return storedtext.New("check-no-answer", "check %s: no answer of 2xx within %s: %s",
-			c.Url, c.Timeout.AsDuration(), storedtext.Quote(g.Detail))
-	}
-	return withUserReason(storedtext.New("rejected-by", "rejected by %s", g.By), g.Detail)
+	return storedtext.New("check-no-answer", "check %s: no answer of 2xx within %s: %s",
+		c.Url, c.Timeout.AsDuration(), storedtext.Quote(g.Detail))
 }
 
 // failOverdue fails the groups of the open wave that have missed their deadline, and reports whether there

@@ -161,7 +161,7 @@ func validateObservation(report *catalogv1.ObserveRollout) *Refusal {
 			return err
 		}
 	}
-	return validateText(report.GetCheck().GetDetail())
+	return validateText(report.GetCheck().GetDetail(), report.GetCheck().GetAskedBy())
 }
 
 // DeadlineCounts reports whether time counts against a group's deadline now. It counts:
@@ -269,6 +269,9 @@ func (e *edit) noteAttempt(gate *catalogv1.RolloutGate, attempt *catalogv1.Obser
 	gate.Detail = attempt.Detail
 	gate.At = e.now()
 	gate.Took = durationpb.New(attempt.Took.AsDuration())
+	if e.machine.level >= feature.CheckAskedBy {
+		gate.AskedBy = attempt.AskedBy
+	}
 }
 
 // observeGroups applies the observations of all groups, and reports whether the phase of any group has

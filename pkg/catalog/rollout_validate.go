@@ -389,7 +389,7 @@ func validateRolloutGate(where string, gate *catalogv1.RolloutGate, plan *catalo
 			len(planned), quote(gate.GetResult()))
 	}
 
-	if err := validateText(gate.By, gate.Detail, gate.Skipped); err != nil {
+	if err := validateText(gate.By, gate.Detail, gate.Skipped, gate.AskedBy); err != nil {
 		return err
 	}
 	if err := validateAnswers(where, gate.Answers...); err != nil {

@@ -242,7 +242,13 @@ func (c *Controller) runCheck(
 	ctx context.Context, r *catalogv1.Rollout, due dueCheck, values placeholder.Values, timeout time.Duration,
 ) *catalogv1.ObservedCheck {
 	key := due.key
-	out := &catalogv1.ObservedCheck{Wave: key.wave, During: key.during, After: key.after, Index: key.index}
+	out := &catalogv1.ObservedCheck{
+		Wave:    key.wave,
+		During:  key.during,
+		After:   key.after,
+		Index:   key.index,
+		AskedBy: c.Site,
+	}
 
 	check := due.check
 	if key.during {

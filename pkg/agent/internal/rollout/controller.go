@@ -49,7 +49,9 @@ const (
 // catalog, and the controller keeps nothing that the next leader would need.
 type Controller struct {
 	// Group is the path of headquarters.
-	Group   string
+	Group string
+	// Site is the member on which the controller runs.
+	Site    string
 	Env     *env.Env
 	Catalog func() *catalog.Snapshot
 	// Health returns the latest reports of all sites, including their states of the given refs.

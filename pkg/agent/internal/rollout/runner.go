@@ -42,6 +42,8 @@ type Events interface {
 type Config struct {
 	// Group is the path of this site's group.
 	Group string
+	// Site is the name of this site.
+	Site string
 	// Headquarters is true if that group is headquarters. Otherwise Run does nothing.
 	Headquarters bool
 	Rollouts     config.Rollouts
@@ -141,6 +143,7 @@ func (r *Runner) newController(receipts *receiptCache) *Controller {
 	c := &Controller{
 		Env:           r.Env,
 		Group:         r.Group,
+		Site:          r.Site,
 		Catalog:       r.Node.Catalog,
 		AskRunning:    r.AskRunning,
 		loadLocation:  time.LoadLocation,

@@ -8005,7 +8005,9 @@ type RolloutGate struct {
 	Skipped string `protobuf:"bytes,12,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	// during means that the gate is in Wave.during, and that waited is the time since its last answer with a verdict.
 	// It requires feature level 12.
-	During        bool `protobuf:"varint,14,opt,name=during,proto3" json:"during,omitempty"`
+	During bool `protobuf:"varint,14,opt,name=during,proto3" json:"during,omitempty"`
+	// asked_by is the member of headquarters that made the last attempt of a check. It requires feature level 12.
+	AskedBy       string `protobuf:"bytes,15,opt,name=asked_by,json=askedBy,proto3" json:"asked_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8136,6 +8138,13 @@ func (x *RolloutGate) GetDuring() bool {
 		return x.During
 	}
 	return false
+}
+
+func (x *RolloutGate) GetAskedBy() string {
+	if x != nil {
+		return x.AskedBy
+	}
+	return ""
 }
 
 // GateAnswer is one answer of a check.
@@ -9218,7 +9227,9 @@ type ObservedCheck struct {
 	// level 3.
 	Answer *GateAnswer `protobuf:"bytes,10,opt,name=answer,proto3" json:"answer,omitempty"`
 	// during means that the gate is in Wave.during. Such a check has an answer even if it has no conditions.
-	During        bool `protobuf:"varint,11,opt,name=during,proto3" json:"during,omitempty"`
+	During bool `protobuf:"varint,11,opt,name=during,proto3" json:"during,omitempty"`
+	// asked_by is the member of headquarters that made the attempt. It requires feature level 12.
+	AskedBy       string `protobuf:"bytes,12,opt,name=asked_by,json=askedBy,proto3" json:"asked_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9307,6 +9318,13 @@ func (x *ObservedCheck) GetDuring() bool {
 		return x.During
 	}
 	return false
+}
+
+func (x *ObservedCheck) GetAskedBy() string {
+	if x != nil {
+		return x.AskedBy
+	}
+	return ""
 }
 
 // ArchivedRollout is an ended rollout that can no longer be rolled back. It is kept for a year. It requires feature
@@ -11362,7 +11380,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04past\x18\x01 \x01(\tR\x04past\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12*\n" +
 	"\x02at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xb4\x03\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xcf\x03\n" +
 	"\vRolloutGate\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\bR\x05after\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x16\n" +
@@ -11378,7 +11396,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04good\x18\v \x01(\rR\x04good\x12\x10\n" +
 	"\x03bad\x18\r \x01(\rR\x03bad\x12\x18\n" +
 	"\askipped\x18\f \x01(\tR\askipped\x12\x16\n" +
-	"\x06during\x18\x0e \x01(\bR\x06during\"\xa0\x01\n" +
+	"\x06during\x18\x0e \x01(\bR\x06during\x12\x19\n" +
+	"\basked_by\x18\x0f \x01(\tR\aaskedBy\"\xa0\x01\n" +
 	"\n" +
 	"GateAnswer\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
@@ -11500,7 +11519,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06tested\x18\n" +
 	" \x03(\rR\x06tested\x12(\n" +
 	"\x10nothing_to_stage\x18\v \x01(\bR\x0enothingToStage\x12%\n" +
-	"\x0epartly_offline\x18\f \x01(\bR\rpartlyOffline\"\xfd\x01\n" +
+	"\x0epartly_offline\x18\f \x01(\bR\rpartlyOffline\"\x98\x02\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
@@ -11510,7 +11529,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04took\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04took\x125\n" +
 	"\x06answer\x18\n" +
 	" \x01(\v2\x1d.fanout.catalog.v1.GateAnswerR\x06answer\x12\x16\n" +
-	"\x06during\x18\v \x01(\bR\x06during\"g\n" +
+	"\x06during\x18\v \x01(\bR\x06during\x12\x19\n" +
+	"\basked_by\x18\f \x01(\tR\aaskedBy\"g\n" +
 	"\x0fArchivedRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x05ended\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x12\n" +
