@@ -130,6 +130,12 @@ sim: DURATION = 3m
 sim: ## real agents in virtual time, with a workload and faults drawn from SEED=7, SEED=1-100 or SEED=3,5 (default: any)
 	$(FAST) $(GO) run ./internal/testing/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
+.PHONY: sim-shrink
+sim-shrink: DURATION = 3m
+sim-shrink: RUNS = 100
+sim-shrink: ## find the few actions that the failure of SEED=7 needs, in at most RUNS=100 runs
+	$(FAST) $(GO) run ./internal/testing/sim/seeds shrink $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
+
 CITIES ?= 10
 SCENARIOS ?= steady burst release backlog failover rest outage recovery people apply
 .PHONY: sim-scale

@@ -34,10 +34,17 @@ func (s *sim) startStream(r *rand.Rand) *actionStream {
 	x.running.Go(func() {
 		for number := len(s.schedule); !x.stopped.Load(); s.sleep(time.Second) {
 			for _, row := range kinds {
-				if r.IntN(3600) < row.perHour && !x.paused.Load() {
-					x.begin(s, number, row, rand.New(rand.NewPCG(r.Uint64(), 0)))
-					number++
+				if r.IntN(3600) >= row.perHour {
+					continue
 				}
+
+				// The length of a pause depends on the earlier actions. So an action takes its number and its generator
+				// during a pause, too. Otherwise -sim.skip would change all later ones.
+				details := rand.New(rand.NewPCG(r.Uint64(), 0))
+				if !x.paused.Load() {
+					x.begin(s, number, row, details)
+				}
+				number++
 			}
 		}
 	})

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/testing/ramdisk"
 	"github.com/fanout-io/fanout/internal/testing/sim/marks"
+	"github.com/fanout-io/fanout/internal/testing/sim/seeds/skip"
 	"github.com/fanout-io/fanout/internal/testing/world"
 )
 
@@ -30,6 +31,13 @@ var (
 	stall     = flag.Duration("sim.stall", time.Minute, "real time for which virtual time may stand still")
 	verbose   = flag.Bool("sim.verbose", false, "print the story of runs that pass, too, and keep debug logs")
 )
+
+// skipped has the numbers of the actions that the run leaves out.
+var skipped skip.List
+
+func init() {
+	flag.Var(&skipped, "sim.skip", "numbers of the actions to leave out, such as 2,5-7,12-")
+}
 
 // kind is something that can happen in a run. A new feature adds one.
 type kind struct {
@@ -180,6 +188,9 @@ func repeatSeed(seed uint64) string {
 	}
 	if *verbose {
 		flags += " -sim.verbose"
+	}
+	if len(skipped) > 0 {
+		flags += " -sim.skip=" + skipped.String()
 	}
 	if *logFile == "" {
 		return fmt.Sprintf("go test ./internal/testing/sim -artifacts -run '^TestSim$' -sim.seed=%d -sim.duration=%s %s%s",
@@ -337,13 +348,14 @@ func (s *sim) play(schedule []action) {
 	}
 }
 
-// perform runs an action, unless it can't begin before a deadline.
+// perform runs an action, unless it is skipped, or can't begin before a deadline. Each action has a generator of its own, so
+// one that is skipped changes no draw of another.
 func (s *sim) perform(number int, a action, deadline time.Time) {
-	if !s.prepare(a, deadline) {
+	if skipped.Has(number) || !s.prepare(a, deadline) {
 		return
 	}
 	defer s.unlock(a.locks...)
-	s.say("#%d begins: %s", number, a.what)
+	s.say("#%d begins: %s", number, a.what) // "make sim-shrink" reads this line
 	s.mark(marks.Action, a.kind)
 	a.do()
 	s.say("#%d has ended", number)

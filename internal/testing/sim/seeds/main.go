@@ -1,5 +1,7 @@
 // Command seeds runs seeds of the simulation, each in a process of its own, so that a seed repeats its run. It is
 // "make sim". Its arguments are the seeds, how often each one runs, and flags for the test.
+//
+// "seeds shrink" is "make sim-shrink". Its arguments are one seed that fails, the largest number of runs, and flags for the test.
 package main
 
 import (
@@ -41,12 +43,19 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) error {
+	shrinks := len(args) > 0 && args[0] == "shrink"
+	if shrinks {
+		args = args[1:]
+	}
 	if len(args) < 2 {
-		return errors.New("usage: seeds SEEDS RUNS [FLAG...]")
+		return errors.New("usage: seeds [shrink] SEEDS RUNS [FLAG...]")
 	}
 	list, err := parseSeeds(args[0])
 	if err != nil {
 		return err
+	}
+	if shrinks && len(list) > 1 {
+		return errors.New("name one seed to shrink, such as SEED=7")
 	}
 	runs, err := strconv.Atoi(args[1])
 	if err != nil || runs < 1 {
@@ -63,6 +72,15 @@ func run(ctx context.Context, args []string) error {
 	}
 	commit, _ := output(ctx, "git", "describe", "--always", "--dirty")
 	fmt.Printf("commit %s, %s\n", commit, runtime.Version())
+
+	if shrinks {
+		return p.shrink(ctx, list[0], runs, args[2:])
+	}
+	return p.runBatch(ctx, list, runs, args[2:])
+}
+
+// runBatch runs seeds on all cores, and prints the marks that they have reached.
+func (p program) runBatch(ctx context.Context, list []uint64, runs int, flags []string) error {
 	var failed atomic.Int64
 	var mu sync.Mutex // guards total
 	total := marks.Counts{}
@@ -70,7 +88,7 @@ func run(ctx context.Context, args []string) error {
 	g.SetLimit(runtime.GOMAXPROCS(0))
 	for _, seed := range list {
 		g.Go(func() error {
-			reached, err := p.runSeed(ctx, seed, runs, args[2:])
+			reached, err := p.runSeed(ctx, seed, runs, flags)
 			if err != nil && ctx.Err() == nil {
 				failed.Add(1)
 				fmt.Printf("FAIL  seed %d: %v\n", seed, err)
@@ -147,13 +165,8 @@ func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []str
 		if err != nil {
 			return nil, err
 		}
-		_ = os.Remove(file) // a run that crashes writes none
-		cmd := exec.CommandContext(ctx, p.path, append([]string{"-test.run=^TestSim$", "-test.v",
-			fmt.Sprint("-sim.seed=", seed), "-sim.log=" + file, "-sim.marks=" + marksFile}, flags...)...)
-		cmd.Env = append(os.Environ(), "GOMAXPROCS=1", fmt.Sprint("SIM_SEED=", seed))
-		out, failure := cmd.CombinedOutput()
-		log, err := os.ReadFile(file)
-		if err = cmp.Or(failure, err); err != nil {
+		log, out, err := p.runOnce(ctx, seed, file, marksFile, flags)
+		if err != nil {
 			return nil, fmt.Errorf("%w, hash %.6x\n%s", err, sha256.Sum256(log), out)
 		}
 		if slices.Contains(flags, "-sim.verbose") {
@@ -180,6 +193,17 @@ func (p program) runSeed(ctx context.Context, seed uint64, runs int, flags []str
 	}
 	fmt.Printf("ok    seed %d, %d kinds of actions, %d pairs, %s\n", seed, reached.Reached(marks.Action), reached.Reached(marks.Pair), hash)
 	return reached, nil
+}
+
+// runOnce runs a seed in a process of its own. It returns the log and the output, also if the run fails.
+func (p program) runOnce(ctx context.Context, seed uint64, logFile, marksFile string, flags []string) (log, out []byte, _ error) {
+	_ = os.Remove(logFile) // a run that crashes writes none
+	args := []string{"-test.run=^TestSim$", "-test.v", fmt.Sprint("-sim.seed=", seed), "-sim.log=" + logFile, "-sim.marks=" + marksFile}
+	cmd := exec.CommandContext(ctx, p.path, append(args, flags...)...)
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", fmt.Sprint("SIM_SEED=", seed))
+	out, failure := cmd.CombinedOutput()
+	log, err := os.ReadFile(logFile)
+	return log, out, cmp.Or(failure, err)
 }
 
 // difference shows the first line in which two logs differ.
