@@ -596,7 +596,7 @@ func (o *observer) refState(
 	if state, reason := o.inconclusiveState(site, verdict, outage); state != "" {
 		return state, reason
 	}
-	return o.differingTagState(g, ref, verdict, failures)
+	return o.differingTagState(r, g, ref, verdict, failures)
 }
 
 // inconclusiveState is refState for a site whose report is missing or not conclusive, or that can't work at the
@@ -632,7 +632,7 @@ func (o *observer) inconclusiveState(
 // differingTagState is refState for a site that has the record, and whose report shows why the tag differs.
 // failures is the number of failed attempts that count against the release.
 func (o *observer) differingTagState(
-	g *catalogv1.RolloutGroup, ref catalog.Ref, verdict status.Verdict, failures uint32,
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, ref catalog.Ref, verdict status.Verdict, failures uint32,
 ) (state string, reason *sentence.Sentence) {
 	pending := verdict.Pending
 	isHeldPush := verdict.State == states.Held && pending.GetPushed()
@@ -649,7 +649,7 @@ func (o *observer) differingTagState(
 				"release there again, or continue without it",
 				ref, sentence.Quote(describeServed(pending)))
 	case verdict.State.Is(states.Held, states.Unpublished),
-		isUnreleased(g) && o.waitsForRefill(g.GetGroup(), ref, pending):
+		isUnreleased(g) && o.isStuckAtReplacedImage(r, g.GetGroup(), ref, pending):
 		return catalog.ObservedStaged, causes.ReasonField(pending)
 	case verdict.State == states.Drifted && !wasReleased && exactCause == cause.NewerThanBackup:
 		// The group's wave will move the tag.
@@ -700,16 +700,35 @@ func allowedFailures(p *treev1.PendingRef) uint32 {
 	return states.FailedAttempts
 }
 
-// waitsForRefill reports whether a site is still trying to get the tag's previous image, after headquarters
-// was restored from a backup. Headquarters may need hours to get that image back, or may have lost it for
-// good. The rollout need not wait, because the wave replaces that image anyway.
-func (o *observer) waitsForRefill(group string, ref catalog.Ref, p *treev1.PendingRef) bool {
+// isStuckAtReplacedImage reports whether a site can't get the image that its group must serve until its wave. The wave
+// replaces that image, so it neither waits for it nor fails because of it. The site may then fetch the new image
+// only after the release.
+func (o *observer) isStuckAtReplacedImage(r *catalogv1.Rollout, group string, ref catalog.Ref, p *treev1.PendingRef) bool {
 	rec, _ := o.snap.Get(ref)
 	previous := catalog.ShownBy(rec, group)
-	if previous == "" || p.GetDigest() == previous || !recovery.HistoryOf(o.snap).IsSuperseded(rec, previous) {
+	lacksPrevious := previous != "" && p.GetDigest() != previous
+	if !lacksPrevious || !replaces(r, ref, previous) {
 		return false
 	}
-	return group == o.ownGroup || cause.IsContentLost(causes.Exact(p.GetTrouble()))
+
+	// After a restore, headquarters may need hours to get that image back, or may have lost it for good.
+	isBeingRefilled := group == o.ownGroup || cause.IsContentLost(causes.Exact(p.GetTrouble()))
+	if isBeingRefilled && recovery.HistoryOf(o.snap).IsSuperseded(rec, previous) {
+		return true
+	}
+
+	// A report also has no digest if the attempt has failed before it read the tag. The site may then have the
+	// previous image. But it asks a source for content only after that read.
+	hasReadTag := p.GetDigest() != "" || causes.IsSourceProblem(p.GetTrouble())
+	return hasReadTag && p.GetAttempts() >= states.FailedAttempts
+}
+
+// replaces reports whether a rollout moves a ref to another image than the given one. It moves no signature tag.
+func replaces(r *catalogv1.Rollout, ref catalog.Ref, digest string) bool {
+	return slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
+		isOfRef := it.GetRepository() == ref.Repository && it.GetTag() == ref.Tag
+		return isOfRef && it.GetTarget().GetDigest() != digest
+	})
 }
 
 // describeServed returns a short description of the image to which the tag of a pending ref points.
