@@ -156,6 +156,7 @@ func (a *Agent) handleTagEvent(ev registry.Event, change publish.Announcement) {
 	a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)
 	key := queue.Key{Repository: ev.Repository, Tag: ev.Tag}
 	a.publisher.ExpectChange(key, change, publish.FirstCheck)
+	a.queue.NoteProgress()
 	a.queue.Add(key)
 }
 

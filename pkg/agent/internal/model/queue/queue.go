@@ -58,6 +58,8 @@ const (
 //   - Add ends the wait.
 //   - Renew ends the wait, and also forgets the failures.
 //   - AddUnlessWaiting, and AddFor with a cause of the sweep, let the wait continue.
+//
+// A key that is woken again and again without progress is slowed down: see pace.go.
 type Queue struct {
 	// Backlog is the number of keys at which the queue is full. Add still accepts keys then, but callers that
 	// have very many keys ask Admits first.
@@ -80,6 +82,10 @@ type Queue struct {
 	// slowStart lets the keys resume gradually after the registry has refused requests.
 	slowStart slowStart
 
+	// streaks has the keys with recent attempts, and lastPruned is when the others were last removed from it.
+	streaks    map[Key]*streak
+	lastPruned time.Time
+
 	// wake signals to next that a key may be ready.
 	wake chan struct{}
 	// released is closed when any attempt ends. It is nil while no call of Take waits for that.
@@ -101,18 +107,20 @@ func NewQueue() *Queue {
 		waits:    map[Key]*waiter{},
 		waiters:  map[Event]map[Key]*waiter{},
 		failures: map[Key]int{},
+		streaks:  map[Key]*streak{},
 	}
 }
 
 // Add adds k with the cause Prompted. It ends any wait of k.
 func (q *Queue) Add(k Key) { q.AddFor(k, Prompted) }
 
-// Renew is like Add, but also resets the failures of k, so that its backoff starts from the beginning. It is
-// for new work, and for a user who asks for another attempt.
+// Renew is like Add, but also resets the failures and the streak of k, so that its backoff starts from the
+// beginning. It is for new work, and for a user who asks for another attempt.
 func (q *Queue) Renew(k Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.failures, k)
+	q.endStreak(k)
 	q.addLocked(k, Prompted)
 }
 
@@ -187,7 +195,12 @@ func (q *Queue) enqueue(e entry, l lane) {
 	q.dequeue(e.key)
 	e.lane = l
 	q.queued[e.key] = e
-	q.lanes.add(e)
+
+	// A key in a pause enters its lane later. The signal is still needed, since the key may turn out to be urgent.
+	mustPause := l.isPaced() && q.isPaused(e.key)
+	if !mustPause {
+		q.lanes.add(e)
+	}
 	q.signal()
 }
 
@@ -374,6 +387,7 @@ func (q *Queue) Stop() {
 	q.stopped = true
 	q.probes.alarm.stop()
 	q.slowStart.alarm.stop()
+	q.endStreaks()
 	for k := range q.waits {
 		q.endWait(k)
 	}

@@ -103,6 +103,7 @@ func (q *Queue) Finish(key Key, result Result) {
 	if q.stopped {
 		return
 	}
+	q.extendStreak(e, result)
 
 	if !result.Failed {
 		// The sweep only finds work. A key that must wait without having failed continues as prompted work.
@@ -167,7 +168,10 @@ func (q *Queue) beginWait(e entry, events Event, timeout time.Duration) {
 	}
 
 	if timeout > 0 {
-		w.alarm.set(&q.mu, timeout, func() { q.addLocked(w.key, w.cause) })
+		w.alarm.set(&q.mu, timeout, func() {
+			q.endStreak(w.key) // Nothing has woken the key, so it is in no loop.
+			q.addLocked(w.key, w.cause)
+		})
 	}
 }
 
@@ -242,12 +246,13 @@ func byRank(a, b *waiter) int {
 	return cmp.Or(cmp.Compare(b.lane.priority, a.lane.priority), cmp.Compare(a.ticket, b.ticket))
 }
 
-// Hurry ends the waits for Recovery, Link and Member, and resets the failures of all keys. It is called when
-// there is a new source or a new leader, or when the registry is back.
+// Hurry ends the waits for Recovery, Link and Member, and resets the failures and streaks of all keys. It is
+// called when there is a new source or a new leader, or when the registry is back.
 func (q *Queue) Hurry() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	clear(q.failures)
+	q.endStreaks()
 	q.wakeAll(Recovery|Link|Member, nil /* match */)
 }
 

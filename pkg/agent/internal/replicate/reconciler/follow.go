@@ -139,6 +139,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			f.Stale.Set()
 		}
 
+		// The work that follows from a change of the catalog must not wait, even for a ref that is in a loop.
+		f.Queue.NoteProgress()
+
 		// These parts of the catalog can change without a new record.
 		deletions.update(f, snap)
 		freezes.update(f, snap)

@@ -29,6 +29,10 @@ func (r *Reconciler) Work(ctx context.Context) {
 	r.Queue.ServeByPriority(ctx, queue.Workers, r.priority, func(key queue.Key) {
 		result := r.attempt(ctx, key)
 		r.Queue.Finish(key, result)
+
+		if pause := r.Queue.Pause(key); pause > 0 {
+			r.Logger.Debug("a ref is woken again and again without progress", "ref", key.Ref().String(), "retry_in", pause)
+		}
 	})
 }
 

@@ -196,6 +196,7 @@ func (t *Throttle) applyLinkBudget(linkBudget transfer.Budget, roster tree.Roste
 	if linkBudget.Stop != t.stopErr || linkBudget.UrgentExceeds != t.urgentExceeds {
 		t.stopErr = linkBudget.Stop
 		t.urgentExceeds = linkBudget.UrgentExceeds
+		t.Queue.NoteProgress()
 		t.Queue.Wake(queue.Link)
 	}
 

@@ -34,8 +34,10 @@ func (t *Table) SetAhead(ref catalog.Ref, revision uint64) {
 // the fetch, and ConfirmAhead does nothing.
 func (t *Table) ConfirmAhead(record *catalogv1.Record, repairNumber uint64) {
 	t.edit(catalog.RefOf(record), func(e *entry) {
-		if e.repairNumber == repairNumber {
+		isNews := e.aheadRevision != record.GetRevision()
+		if e.repairNumber == repairNumber && isNews {
 			e.aheadRevision = record.GetRevision()
+			t.deps.Queue.NoteProgress()
 		}
 	})
 }

@@ -110,6 +110,7 @@ func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 func (t *Table) NoteStored() {
 	now := t.deps.Env.Now()
 	t.imageStoredAt.Store(&now)
+	t.deps.Queue.NoteProgress()
 }
 
 // HasStoredSince reports whether the registry has stored a complete new image after the given time.

@@ -149,6 +149,7 @@ func (t *Table) CancelDelivery(ref catalog.Ref) { t.edit(ref, (*entry).cancelDel
 // content. It does not cancel a delivery that is putting its tag.
 func (t *Table) Interrupt(ref catalog.Ref) {
 	t.edit(ref, (*entry).interrupt)
+	t.deps.Queue.NoteProgress() // Content has arrived in another way.
 	t.deps.Queue.Add(queue.KeyOf(ref))
 }
 

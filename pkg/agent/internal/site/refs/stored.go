@@ -239,6 +239,10 @@ func (t *Table) MarkDelivered(wanted *catalogv1.Record, since time.Time) error {
 		return err
 	}
 
+	if isNews := st.BaseRevision != previous.BaseRevision; isNews {
+		t.deps.Queue.NoteProgress()
+	}
+
 	t.noteDelivered(wanted, previous)
 	if previous.IsOld() {
 		t.OldChanged.Set()
