@@ -167,6 +167,7 @@ func (l *leadership) groupFromHello(
 
 	// The leftovers are the repositories in which the group may still have tags that are no longer updated.
 	group.Leftovers = l.leftoversOf(stored, group)
+	group.Dropped = l.droppedOf(snap, stored, group)
 	return group
 }
 
@@ -178,11 +179,11 @@ func (l *leadership) refuseDemand(
 	switch {
 	case stored == nil:
 		// A refused group is stored too, so that it is listed with the reason.
-		changes = append(changes, setGroupWithoutDemand(group))
+		changes = append(changes, setGroupWithoutDemand(snap, group))
 	case stored.GetDemand() != nil && !l.node.demandFits(snap):
 		// An earlier version of fanout has accepted more patterns than fit. The child's old demand must not
 		// make the parent refuse this whole group.
-		changes = append(changes, setGroupWithoutDemand(group))
+		changes = append(changes, setGroupWithoutDemand(snap, group))
 	}
 	if err := l.proposeAll(ctx, changes); err != nil {
 		return fmt.Errorf("storing group %s: %w", group.Path, err)
@@ -222,6 +223,7 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 			g.Demand = stored.GetDemand()
 		}
 		g.Leftovers = l.leftoversOf(stored, g)
+		g.Dropped = l.droppedOf(snap, stored, g)
 		if proto.Equal(stored, g) {
 			continue
 		}
@@ -340,7 +342,7 @@ func (l *leadership) dropDemands(
 	remaining = maps.Clone(remaining)
 	for _, a := range candidates {
 		delete(remaining, a.group.Path)
-		changes = append(changes, setGroupWithoutDemand(a.group))
+		changes = append(changes, setGroupWithoutDemand(snap, a.group))
 		if remaining.fits() {
 			return changes, true
 		}
@@ -364,11 +366,14 @@ func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 // setGroupWithoutDemand returns the change that stores a group with an empty demand. The dropped demand is
 // added to the group's leftovers: the repositories in which its sites may still have tags that are no longer
 // updated.
-func setGroupWithoutDemand(g *catalogv1.Group) *catalogv1.Change {
+func setGroupWithoutDemand(snap *catalog.Snapshot, g *catalogv1.Group) *catalogv1.Change {
 	g = proto.CloneOf(g)
 	if len(g.Sites) > 0 {
 		g.Leftovers = catalog.Union(g.Leftovers, g.Demand)
 	}
 	g.Demand = nil
+
+	stored, _ := snap.Group(g.Path)
+	g.Dropped = droppedByChange(snap, stored, g)
 	return setGroup(g)
 }

@@ -74,9 +74,13 @@ func suspectedLeftovers(stored, updated *catalogv1.Group) *catalogv1.Scope {
 // subscribesToLess reports whether a group's new demand, or its new value of subscribe.tags, may leave out
 // tags that it has subscribed to before.
 func subscribesToLess(before, after *catalogv1.Group) bool {
+	return hasNewFilter(before, after) || !catalog.Covers(after.GetDemand(), before.GetDemand())
+}
+
+// hasNewFilter reports whether a group has a value of subscribe.tags that it did not have before.
+func hasNewFilter(before, after *catalogv1.Group) bool {
 	tags := after.GetKeepRule().GetTags()
-	hasNewFilter := tags != nil && !proto.Equal(tags, before.GetKeepRule().GetTags())
-	return hasNewFilter || !catalog.Covers(after.GetDemand(), before.GetDemand())
+	return tags != nil && !proto.Equal(tags, before.GetKeepRule().GetTags())
 }
 
 // hasListedLeftovers reports whether a site has listed its leftovers under the current subscription of its

@@ -2314,7 +2314,11 @@ type Group struct {
 	// leftovers selects the repositories that have tags which the group no longer wants. Either a site of the group
 	// has reported such tags, or it may have some because the group now wants less than before. The field is absent
 	// if there are no such repositories. An older agent keeps it as unknown data.
-	Leftovers     *Scope `protobuf:"bytes,8,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
+	Leftovers *Scope `protobuf:"bytes,8,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
+	// dropped selects the repositories of which the group has once got more than it got afterwards. Its registries may
+	// still have images of them that no site reports. The field never shrinks, and is absent if there are no such
+	// repositories. An older agent keeps it as unknown data.
+	Dropped       *Scope `protobuf:"bytes,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2401,6 +2405,13 @@ func (x *Group) GetOwn() *GroupValues {
 func (x *Group) GetLeftovers() *Scope {
 	if x != nil {
 		return x.Leftovers
+	}
+	return nil
+}
+
+func (x *Group) GetDropped() *Scope {
+	if x != nil {
+		return x.Dropped
 	}
 	return nil
 }
@@ -10916,7 +10927,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\adigests\x18\x1e \x03(\tR\adigests\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xb2\x03\n" +
+	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xe6\x03\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12<\n" +
 	"\x06labels\x18\x02 \x03(\v2$.fanout.catalog.v1.Group.LabelsEntryR\x06labels\x120\n" +
@@ -10925,7 +10936,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04keep\x18\x05 \x01(\rR\x04keep\x128\n" +
 	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x120\n" +
 	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x126\n" +
-	"\tleftovers\x18\b \x01(\v2\x18.fanout.catalog.v1.ScopeR\tleftovers\x1a9\n" +
+	"\tleftovers\x18\b \x01(\v2\x18.fanout.catalog.v1.ScopeR\tleftovers\x122\n" +
+	"\adropped\x18\t \x01(\v2\x18.fanout.catalog.v1.ScopeR\adropped\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +
@@ -11861,233 +11873,234 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	14,  // 44: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	23,  // 45: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
 	17,  // 46: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
-	115, // 47: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	31,  // 48: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	36,  // 49: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	37,  // 50: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	39,  // 51: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	40,  // 52: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	44,  // 53: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	45,  // 54: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	46,  // 55: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	47,  // 56: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	48,  // 57: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	49,  // 58: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	51,  // 59: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	52,  // 60: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	57,  // 61: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	58,  // 62: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	54,  // 63: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	56,  // 64: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	85,  // 65: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	86,  // 66: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	87,  // 67: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	95,  // 68: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	99,  // 69: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	100, // 70: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	35,  // 71: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	118, // 72: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	33,  // 73: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	119, // 74: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	120, // 75: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	121, // 76: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	122, // 77: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	123, // 78: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	92,  // 79: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	94,  // 80: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	97,  // 81: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	55,  // 82: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	41,  // 83: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	124, // 84: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	125, // 85: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	25,  // 86: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	32,  // 87: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	126, // 88: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	101, // 89: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	127, // 90: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	107, // 91: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
-	108, // 92: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	128, // 93: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
-	129, // 94: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
-	130, // 95: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
-	31,  // 96: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	70,  // 97: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	34,  // 98: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	6,   // 99: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	5,   // 100: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 101: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	115, // 102: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	115, // 103: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	38,  // 104: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	115, // 105: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	5,   // 106: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	105, // 107: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	6,   // 108: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	9,   // 109: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	10,  // 110: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	17,  // 111: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	15,  // 112: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	102, // 113: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	9,   // 114: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	17,  // 115: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 116: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	17,  // 117: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	18,  // 118: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	19,  // 119: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	28,  // 120: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	5,   // 121: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	115, // 122: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	115, // 123: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	115, // 124: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	50,  // 125: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	115, // 126: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	6,   // 127: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	28,  // 128: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	10,  // 129: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	71,  // 130: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	70,  // 131: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 132: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	75,  // 133: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	106, // 134: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	60,  // 135: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	6,   // 136: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	18,  // 137: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	28,  // 138: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	62,  // 139: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	61,  // 140: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	50,  // 141: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	53,  // 142: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	71,  // 143: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	91,  // 144: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	96,  // 145: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	102, // 146: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	131, // 147: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	132, // 148: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
-	133, // 149: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
-	9,   // 150: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	10,  // 151: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	115, // 152: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	19,  // 153: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 154: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	70,  // 155: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 156: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 157: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	42,  // 158: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	43,  // 159: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	134, // 160: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	135, // 161: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	93,  // 162: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	75,  // 163: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	91,  // 164: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	77,  // 165: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	136, // 166: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	15,  // 167: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	106, // 168: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	64,  // 169: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	116, // 170: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	65,  // 171: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	65,  // 172: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	68,  // 173: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	116, // 174: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	114, // 175: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	65,  // 176: fanout.catalog.v1.Wave.during:type_name -> fanout.catalog.v1.Gate
-	66,  // 177: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	67,  // 178: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	116, // 179: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	116, // 180: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	5,   // 181: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 182: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	116, // 183: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	72,  // 184: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	63,  // 185: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	78,  // 186: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	82,  // 187: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	115, // 188: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	115, // 189: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	84,  // 190: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	74,  // 191: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	76,  // 192: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	72,  // 193: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	109, // 194: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
-	110, // 195: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
-	5,   // 196: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 197: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	73,  // 198: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	2,   // 199: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	115, // 200: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	74,  // 201: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	115, // 202: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	115, // 203: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	79,  // 204: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	76,  // 205: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	115, // 206: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	115, // 207: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	116, // 208: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	80,  // 209: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	79,  // 210: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	109, // 211: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
-	115, // 212: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	116, // 213: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	116, // 214: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	115, // 215: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	81,  // 216: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 217: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	115, // 218: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	115, // 219: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	116, // 220: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	83,  // 221: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 222: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 223: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
-	109, // 224: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 225: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
-	115, // 226: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
-	115, // 227: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	115, // 228: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	115, // 229: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 230: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	109, // 231: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
-	71,  // 232: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 233: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 234: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	116, // 235: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 236: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 237: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 238: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 239: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	109, // 240: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 241: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 242: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 243: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 244: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	115, // 245: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 246: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 247: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	115, // 248: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	115, // 249: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 250: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	115, // 251: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 252: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 253: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 254: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 255: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 256: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 257: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 258: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 259: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	115, // 260: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	115, // 261: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 262: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	115, // 263: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
-	106, // 264: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 265: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 266: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 267: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	109, // 268: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
-	269, // [269:269] is the sub-list for method output_type
-	269, // [269:269] is the sub-list for method input_type
-	269, // [269:269] is the sub-list for extension type_name
-	269, // [269:269] is the sub-list for extension extendee
-	0,   // [0:269] is the sub-list for field type_name
+	17,  // 47: fanout.catalog.v1.Group.dropped:type_name -> fanout.catalog.v1.Scope
+	115, // 48: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	31,  // 49: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	36,  // 50: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	37,  // 51: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	39,  // 52: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	40,  // 53: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	44,  // 54: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	45,  // 55: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	46,  // 56: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	47,  // 57: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	48,  // 58: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	49,  // 59: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	51,  // 60: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	52,  // 61: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	57,  // 62: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	58,  // 63: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	54,  // 64: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	56,  // 65: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	85,  // 66: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	86,  // 67: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	87,  // 68: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	95,  // 69: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	99,  // 70: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	100, // 71: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	35,  // 72: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	118, // 73: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	33,  // 74: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	119, // 75: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	120, // 76: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	121, // 77: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	122, // 78: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	123, // 79: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	92,  // 80: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	94,  // 81: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	97,  // 82: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	55,  // 83: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	41,  // 84: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	124, // 85: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	125, // 86: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	25,  // 87: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	32,  // 88: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	126, // 89: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	101, // 90: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	127, // 91: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	107, // 92: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
+	108, // 93: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
+	128, // 94: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	129, // 95: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
+	130, // 96: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
+	31,  // 97: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	70,  // 98: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	34,  // 99: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	6,   // 100: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	5,   // 101: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 102: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	115, // 103: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	115, // 104: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	38,  // 105: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	115, // 106: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	5,   // 107: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	105, // 108: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	6,   // 109: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	9,   // 110: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	10,  // 111: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	17,  // 112: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 113: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	102, // 114: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	9,   // 115: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	17,  // 116: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 117: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	17,  // 118: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 119: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	19,  // 120: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	28,  // 121: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	5,   // 122: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	115, // 123: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	115, // 124: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	115, // 125: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 126: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	115, // 127: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	6,   // 128: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	28,  // 129: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	10,  // 130: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	71,  // 131: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	70,  // 132: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 133: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	75,  // 134: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	106, // 135: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	60,  // 136: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	6,   // 137: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	18,  // 138: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	28,  // 139: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	62,  // 140: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	61,  // 141: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	50,  // 142: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	53,  // 143: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	71,  // 144: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	91,  // 145: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	96,  // 146: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	102, // 147: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	131, // 148: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	132, // 149: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
+	133, // 150: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
+	9,   // 151: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	10,  // 152: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	115, // 153: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	19,  // 154: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 155: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	70,  // 156: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 157: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 158: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	42,  // 159: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	43,  // 160: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	134, // 161: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	135, // 162: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	93,  // 163: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	75,  // 164: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	91,  // 165: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	77,  // 166: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	136, // 167: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	15,  // 168: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	106, // 169: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	64,  // 170: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	116, // 171: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	65,  // 172: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	65,  // 173: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	68,  // 174: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	116, // 175: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	114, // 176: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	65,  // 177: fanout.catalog.v1.Wave.during:type_name -> fanout.catalog.v1.Gate
+	66,  // 178: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	67,  // 179: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	116, // 180: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	116, // 181: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	5,   // 182: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 183: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	116, // 184: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	72,  // 185: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	63,  // 186: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	78,  // 187: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	82,  // 188: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	115, // 189: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	115, // 190: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	84,  // 191: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	74,  // 192: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	76,  // 193: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	72,  // 194: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	109, // 195: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
+	110, // 196: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
+	5,   // 197: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 198: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	73,  // 199: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 200: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	115, // 201: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	74,  // 202: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	115, // 203: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	115, // 204: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	79,  // 205: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	76,  // 206: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	115, // 207: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	115, // 208: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	116, // 209: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	80,  // 210: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	79,  // 211: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	109, // 212: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
+	115, // 213: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	116, // 214: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	116, // 215: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	115, // 216: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	81,  // 217: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 218: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	115, // 219: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	115, // 220: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	116, // 221: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	83,  // 222: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 223: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 224: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	109, // 225: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
+	116, // 226: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
+	115, // 227: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
+	115, // 228: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	115, // 229: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	115, // 230: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 231: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	109, // 232: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
+	71,  // 233: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 234: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 235: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	116, // 236: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 237: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 238: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	137, // 239: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 240: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	109, // 241: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
+	116, // 242: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 243: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	115, // 244: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 245: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	115, // 246: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 247: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 248: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	115, // 249: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	115, // 250: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 251: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	115, // 252: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 253: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 254: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 255: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 256: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 257: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 258: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 259: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 260: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	115, // 261: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	115, // 262: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 263: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	115, // 264: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
+	106, // 265: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 266: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 267: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 268: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	109, // 269: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	270, // [270:270] is the sub-list for method output_type
+	270, // [270:270] is the sub-list for method input_type
+	270, // [270:270] is the sub-list for extension type_name
+	270, // [270:270] is the sub-list for extension extendee
+	0,   // [0:270] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
