@@ -98,8 +98,9 @@ func testDroppedRepository(t *testing.T, drop func(hq *site)) {
 	for _, s := range []*site{a, b} {
 		must(t, errors.Join(s.checkGone("prod/web:live"), s.checkGone("tools/agent:latest")))
 		s.waitServes("app/web:1", had["app/web:1"])
-		hq.waitRefStatus("tools/agent:latest", s.name, leftoverIs(""))
 	}
+	// The purged image has lost its tag, but can still be pulled by its digest.
+	hq.waitRefStatus("tools/agent:latest", "a", purgeIs(view.PurgeRefused, "registry still has"))
 	b.waitServes("tools/agent:2", own)
 	release.waitGroupPhase("hq/sz", "rolled-back")
 }

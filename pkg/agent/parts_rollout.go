@@ -6,6 +6,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // buildRollout creates the part that runs rollouts, which move tags in one wave of groups after another.
@@ -25,6 +26,9 @@ func (a *Agent) buildRollout() (err error) {
 		// created later, asks other sites for their receipts, and signs those of this site.
 		AskReceipts: func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error) {
 			return a.overview.AskReceipts(ctx, site, refs)
+		},
+		AskServed: func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error) {
+			return a.overview.AskServed(ctx, group, site, refs)
 		},
 		Events:  a.Events,
 		Logger:  a.Logger,

@@ -18,15 +18,17 @@ import (
 // rolled back.
 //
 // A site's report does not always tell. Its list of leftovers is limited, so the site "may serve" a tag for which the
-// list had no room. And a tag is "unreported" if the report is too old to show it.
+// list had no room. And a tag is "unreported" if the report is too old to show it. An agent that has lost its data
+// does not know its leftovers at all. So if a site may once have got the tag, its registry has the last word.
 
 // leftoverState returns the state of a rolled-back item at a site that does not move the item's tag. Such a
 // site is in shadow mode, or its group no longer wants the tag. The first case that applies decides:
 //
 //   - Empty: the site moves the tag as usual, or certainly does not serve the release.
 //   - Offline: the site is offline.
-//   - Pending: the site has not reported yet what it serves.
-//   - Failed: the tag will stay, because of shadow mode or because the group no longer gets the repository.
+//   - Pending: the site has not reported or answered yet what it serves.
+//   - Failed: the tag will stay, because of shadow mode, because the group no longer gets the repository, or
+//     because the agent does not know the tag.
 //   - Pending: the site has yet to remove the tag.
 func (o *observer) leftoverState(
 	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, site *treev1.SiteHealth, it *catalogv1.RolloutItem,
@@ -54,7 +56,7 @@ func (o *observer) leftoverState(
 	serves := describeServing(site, ref, releaseDigest, verdict)
 	switch {
 	case !unreported && serves == nil:
-		return "", nil // The site certainly does not serve the release.
+		return o.unlistedTagState(g, site, ref, releaseDigest, verdict)
 	case o.whyOffline(site) != nil:
 		return catalog.ObservedOffline, o.whyOffline(site)
 	case unreported:
@@ -66,7 +68,47 @@ func (o *observer) leftoverState(
 		return catalog.ObservedFailed,
 			sentence.New("serves-dropped", "%s, and no longer gets the repository; see fanoutctl why", serves)
 	}
-	return catalog.ObservedPending, sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
+	return catalog.ObservedPending, describeUntilRemoved(serves)
+}
+
+// unlistedTagState is leftoverState for a site whose current report does not list the release. It asks the site's
+// registry, unless the site can't have got the tag, or its group has completed the rollback.
+func (o *observer) unlistedTagState(
+	g *catalogv1.RolloutGroup, site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict,
+) (state string, reason *sentence.Sentence) {
+	mustAsk := verdict.MayHaveUnreported && g.GetPhase() != catalog.GroupRolledBack
+	if !mustAsk || o.served == nil {
+		return "", nil
+	}
+	if why := o.whyOffline(site); why != nil {
+		return catalog.ObservedOffline, why
+	}
+
+	rec, _ := o.snap.Get(ref)
+	answer := o.served(site, ref, rec.GetRevision(), releaseDigest)
+	if answer == nil {
+		return catalog.ObservedPending,
+			sentence.New("serving-unanswered", "site %s has not answered yet whether its registry still serves %s", site.GetSite(), ref)
+	}
+	if answer.Shown != releaseDigest {
+		return "", nil
+	}
+
+	// Digest is the image that the agent remembers for the tag. It updates such a tag in a repository that it gets.
+	serves := describeServedRelease(site, ref)
+	if answer.Digest == releaseDigest && verdict.Cause != status.NotSubscribed {
+		return catalog.ObservedPending, describeUntilRemoved(serves)
+	}
+	return catalog.ObservedFailed,
+		sentence.New("serves-unmanaged", "%s, and its agent does not manage that tag; delete the tag in its registry", serves)
+}
+
+func describeServedRelease(site *treev1.SiteHealth, ref catalog.Ref) *sentence.Sentence {
+	return sentence.New("serves-release", "site %s still serves the release as %s", site.GetSite(), ref)
+}
+
+func describeUntilRemoved(serves *sentence.Sentence) *sentence.Sentence {
+	return sentence.New("serves-until-removed", "%s, which it has yet to remove", serves)
 }
 
 // isServingUnreported reports whether a site's report is too old to show if a tag still has the release.
@@ -91,7 +133,7 @@ func (o *observer) isServingUnreported(
 // returns nil if the site's report shows neither.
 func describeServing(site *treev1.SiteHealth, ref catalog.Ref, releaseDigest string, verdict status.Verdict) *sentence.Sentence {
 	if verdict.Digest == releaseDigest {
-		return sentence.New("serves-release", "site %s still serves the release as %s", site.GetSite(), ref)
+		return describeServedRelease(site, ref)
 	}
 	if verdict.Leftover == status.LeftoverUnlisted || verdict.Pending.GetDigestUnknown() {
 		return sentence.New("may-serve-release", "site %s may still serve the release as %s", site.GetSite(), ref)

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // This file turns the reports of the sites into one state for each group of a rollout. It works in three steps:
@@ -53,6 +54,10 @@ type FabricView struct {
 	// statement that the site has signed. It returns "" if the site has. If the function is nil, the sites'
 	// reports count without receipts.
 	MissingReceipt func(h *treev1.SiteHealth, rec *catalogv1.Record) string
+	// Served returns what a site's registry serves for a ref after the rollback of releaseDigest. revision is that
+	// of the ref's record. It returns nil if the registry has not answered yet. If the function is nil, only the
+	// sites' reports count.
+	Served func(h *treev1.SiteHealth, ref catalog.Ref, revision uint64, releaseDigest string) *trust.Receipt
 }
 
 // observer determines the state of the groups in a rollout. It uses one snapshot of the catalog, and the
@@ -78,6 +83,8 @@ type observer struct {
 	failures *failureCounter
 	// missingReceipt is FabricView.MissingReceipt. It may be nil.
 	missingReceipt func(*treev1.SiteHealth, *catalogv1.Record) string
+	// served is FabricView.Served. It may be nil.
+	served func(*treev1.SiteHealth, catalog.Ref, uint64, string) *trust.Receipt
 
 	// takeovers lists the repositories that fanout changes even at sites in shadow mode.
 	takeovers []catalog.Takeover
@@ -100,6 +107,7 @@ func NewObserver(
 		snap:           snap,
 		failures:       failures,
 		missingReceipt: view.MissingReceipt,
+		served:         view.Served,
 		groups:         map[string]*treev1.GroupHealth{},
 		sites:          map[string][]*treev1.SiteHealth{},
 		takeovers:      catalog.Takeovers(snap.Access()),

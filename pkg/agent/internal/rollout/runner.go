@@ -29,6 +29,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // Events records the events that "fanoutctl events" displays.
@@ -54,6 +55,8 @@ type Config struct {
 	Promotions *desired.Promotions
 	// AskReceipts asks a site for signed receipts of refs.
 	AskReceipts func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
+	// AskServed asks a site which images its registry serves now for refs, and verifies its answer.
+	AskServed func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)
 	// AskRunning asks a group how some images run in its clusters, and verifies its answer.
 	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
@@ -115,8 +118,10 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer stopHealth()
 	receipts := r.newReceiptCache(ctx)
 	defer receipts.wait()
+	served := r.newServedTags(ctx)
+	defer served.wait()
 
-	controller := r.newController(receipts)
+	controller := r.newController(receipts, served)
 
 	// The following parts only follow the catalog, and are updated with each snapshot that the controller observes.
 	steps := newStepFinder(r.reportStep)
@@ -138,7 +143,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 }
 
 // newController returns the Controller for one term. receipts is nil if rollouts require no receipts.
-func (r *Runner) newController(receipts *receiptCache) *Controller {
+func (r *Runner) newController(receipts *receiptCache, served *servedTags) *Controller {
 	settings := r.Rollouts
 	c := &Controller{
 		Env:           r.Env,
@@ -161,6 +166,7 @@ func (r *Runner) newController(receipts *receiptCache) *Controller {
 				Pending:         v.Pending,
 				HasOtherHistory: r.Node.HasOtherHistory,
 				MissingReceipt:  receipts.missingFunc(),
+				Served:          served.answer,
 			}
 		},
 		exceptions: exceptionRequests{ask: r.askException},

@@ -325,7 +325,11 @@ type ReceiptsRequest struct {
 	// nonce is random and has at most 64 bytes. With it, the site also asks its registry, and signs the nonce
 	// with the receipts, so that no agent on the route can repeat an earlier answer. A site without a certificate
 	// then answers without a signature.
-	Nonce         []byte `protobuf:"bytes,3,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	Nonce []byte `protobuf:"bytes,3,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	// images lists images in the form REPOSITORY@DIGEST, which count towards the limit of refs. It needs a nonce. Each
+	// image gets a receipt with that text as its ref. The field shown has the digest if the registry has the image,
+	// with or without a tag. An older agent returns no such receipts.
+	Images        []string `protobuf:"bytes,4,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -381,10 +385,17 @@ func (x *ReceiptsRequest) GetNonce() []byte {
 	return nil
 }
 
+func (x *ReceiptsRequest) GetImages() []string {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
 // ReceiptsResponse has one receipt for each ref that the site knows.
 type ReceiptsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// receipts are in the order of the refs.
+	// receipts are in the order of the refs, followed by those of the images.
 	Receipts []*DeliveryReceipt `protobuf:"bytes,1,rep,name=receipts,proto3" json:"receipts,omitempty"`
 	// signature covers all receipts; see pkg/trust.
 	Signature []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
@@ -448,7 +459,7 @@ func (x *ReceiptsResponse) GetCertificates() [][]byte {
 // DeliveryReceipt confirms what the registry of a site serves.
 type DeliveryReceipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ref has the form REPOSITORY:TAG.
+	// ref has the form REPOSITORY:TAG, or REPOSITORY@DIGEST for an entry of ReceiptsRequest.images.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
 	// epoch is the epoch of the catalog in which the revision was counted.
 	Epoch string `protobuf:"bytes,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -15145,11 +15156,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04runs\x18\x02 \x03(\x04R\x04runs\x12\x12\n" +
 	"\x04here\x18\x03 \x01(\bR\x04here\"$\n" +
 	"\x0eUnusedResponse\x12\x12\n" +
-	"\x04runs\x18\x01 \x03(\x04R\x04runs\"O\n" +
+	"\x04runs\x18\x01 \x03(\x04R\x04runs\"g\n" +
 	"\x0fReceiptsRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
 	"\x04refs\x18\x02 \x03(\tR\x04refs\x12\x14\n" +
-	"\x05nonce\x18\x03 \x01(\fR\x05nonce\"\x92\x01\n" +
+	"\x05nonce\x18\x03 \x01(\fR\x05nonce\x12\x16\n" +
+	"\x06images\x18\x04 \x03(\tR\x06images\"\x92\x01\n" +
 	"\x10ReceiptsResponse\x12<\n" +
 	"\breceipts\x18\x01 \x03(\v2 .fanout.admin.v1.DeliveryReceiptR\breceipts\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +

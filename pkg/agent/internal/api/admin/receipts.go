@@ -16,8 +16,8 @@ const maxReceipts = 1000
 // that ref. The site signs the receipts with the key of its certificate, so that no agent on the route can
 // forge them.
 func (s *SiteHandlers) Receipts(ctx context.Context, req *adminv1.ReceiptsRequest) (*adminv1.ReceiptsResponse, error) {
-	if len(req.GetRefs()) > maxReceipts {
-		return nil, status.Errorf(codes.InvalidArgument, "%d refs, at most %d", len(req.GetRefs()), maxReceipts)
+	if count := len(req.GetRefs()) + len(req.GetImages()); count > maxReceipts {
+		return nil, status.Errorf(codes.InvalidArgument, "%d refs, at most %d", count, maxReceipts)
 	}
 	return atSite(ctx, s.Base, req.GetSite(), req, adminv1.AdminServiceClient.Receipts,
 		func() (*adminv1.ReceiptsResponse, error) {

@@ -112,7 +112,7 @@ func (s *StatusHandlers) explainOwnSiteAlone(
 	fix := s.noLeaderFix()
 	resp.Notes = append(resp.Notes, noLeaderReason+": nothing is known of the groups above; "+fix.GetText())
 	if s.Node.Replayed() {
-		s.Diagnosis.Explain(resp, record, projected)
+		s.Diagnosis.Explain(resp, record, projected, nil /* imageAnswer */)
 		return
 	}
 
@@ -120,7 +120,7 @@ func (s *StatusHandlers) explainOwnSiteAlone(
 		sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 	resp.Hops[0].State = string(states.Unknown)
 	resp.Hops[0].Trouble = starting
-	s.Diagnosis.Explain(resp, record, projected)
+	s.Diagnosis.Explain(resp, record, projected, nil /* imageAnswer */)
 	diagnose.SetAnswer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
 		ref, resp.GetSite(), causes.Summary(starting)), starting)
 }
@@ -157,7 +157,7 @@ func (s *StatusHandlers) explainOtherSiteAlone(
 		Trouble: unknown,
 	})
 
-	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()))
+	s.Diagnosis.Explain(resp, record, catalog.Project(record, siteHealth.GetGroup()), nil /* imageAnswer */)
 	diagnose.SetAnswer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
 		ref, site, sentence.Quote(noLeaderReason)), unknown)
 	return nil
@@ -201,7 +201,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 	if s.Tunnel {
 		return resp, nil // The group above adds the notes and the conclusion.
 	}
-	s.concludeWhy(resp, q, unpublishedNote)
+	s.concludeWhy(ctx, resp, q, unpublishedNote)
 	return resp, nil
 }
 
@@ -216,7 +216,7 @@ type whyQuestion struct {
 
 // concludeWhy adds the notes and the conclusion for a person to an answer that has all its hops. unpublishedNote
 // describes a push that is not published yet, or is empty.
-func (s *StatusHandlers) concludeWhy(resp *adminv1.WhyResponse, q whyQuestion, unpublishedNote string) {
+func (s *StatusHandlers) concludeWhy(ctx context.Context, resp *adminv1.WhyResponse, q whyQuestion, unpublishedNote string) {
 	if !s.Config.Headquarters() {
 		resp.Notes = append(resp.Notes, s.describeMissingAbove(resp.Hops[0]))
 	}
@@ -232,7 +232,8 @@ func (s *StatusHandlers) concludeWhy(resp *adminv1.WhyResponse, q whyQuestion, u
 	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(q.view, q.ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
 
-	s.Diagnosis.Explain(resp, q.record, catalog.Project(q.record, q.site.GetGroup()))
+	imageAnswer := s.Overview.AskForPurged(ctx, q.view, q.site, q.record)
+	s.Diagnosis.Explain(resp, q.record, catalog.Project(q.record, q.site.GetGroup()), imageAnswer)
 	s.Diagnosis.NameProblem(resp)
 }
 

@@ -29,8 +29,8 @@ import (
 //
 // record is the ref's record in this agent's catalog, or nil if there is none. During a rollout, it has
 // different images for different groups. projected is the same record, reduced to the image that the site's
-// group should serve.
-func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Record) {
+// group should serve. imageAnswer has the site's answers about the images of a purge, and is nil without a leader.
+func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Record, imageAnswer status.ImageAnswer) {
 	resp.Digest = catalog.TagDigest(projected)
 	resp.Revision = record.GetRevision()
 	w.refineHops(resp.GetHops(), record)
@@ -52,7 +52,7 @@ func (w *Why) Explain(resp *adminv1.WhyResponse, record, projected *catalogv1.Re
 	siteHop := builder.lastHop()
 	var final status.Verdict
 	if record != nil {
-		final = w.applyFinalVerdict(view, siteHop, record, builder.hasOtherHistory[siteHop.GetGroup()])
+		final = w.applyFinalVerdict(view, siteHop, record, builder.hasOtherHistory[siteHop.GetGroup()], imageAnswer)
 	}
 	w.addBudget(resp, record, view.Groups)
 	w.adviseOnWave(siteHop, record, w.Overview.Fabric(view))
@@ -108,7 +108,7 @@ func (w *Why) whyRefused(view tree.HealthView, site string) *treev1.Trouble {
 //
 // otherHistory means that the catalog of the site's group has another history than this agent's catalog.
 func (w *Why) applyFinalVerdict(
-	view tree.HealthView, last *adminv1.WhyHop, record *catalogv1.Record, otherHistory bool,
+	view tree.HealthView, last *adminv1.WhyHop, record *catalogv1.Record, otherHistory bool, imageAnswer status.ImageAnswer,
 ) status.Verdict {
 	ref := catalog.RefOf(record)
 	fabric := w.Overview.Fabric(view)
@@ -121,6 +121,7 @@ func (w *Why) applyFinalVerdict(
 	}
 	report := fabric.ReportOf(siteReport, ref)
 	report.Hop = last
+	report.ImageAnswer = imageAnswer
 
 	verdict := fabric.AtWithReport(report, ref, record)
 	if onlyRepeatsHop := verdict.Cause == status.Relayed; !onlyRepeatsHop {

@@ -61,6 +61,24 @@ type answers map[refAtSite]*trust.Receipt
 type refAtSite struct {
 	ref  catalog.Ref
 	site string
+	// purged is set for an answer about an image that the ref's record purges, and is then its digest.
+	purged string
+}
+
+// aboutImages returns a site's answers about the images that the record of a ref purges.
+func (a answers) aboutImages(ref catalog.Ref, site string) status.ImageAnswer {
+	return func(digest string) *trust.Receipt { return a[refAtSite{ref: ref, site: site, purged: digest}] }
+}
+
+// AskForPurged asks a site for the images that a record purges, if its registry may have them from earlier.
+func (o *Overview) AskForPurged(
+	ctx context.Context, view tree.HealthView, site *treev1.SiteHealth, rec *catalogv1.Record,
+) status.ImageAnswer {
+	var found answers
+	if !isWitness(site) && !IsSilent(site) {
+		found = o.getAnswers(ctx, o.imageQuestions(view, site, rec), false /* watch */)
+	}
+	return found.aboutImages(catalog.RefOf(rec), site.GetSite())
 }
 
 // askSites asks sites to confirm that they serve the given records. isAsked selects the groups. If watch is true,
@@ -79,18 +97,23 @@ func (o *Overview) askSites(
 			questions = append(questions, o.questionsFor(view, h, records)...)
 		}
 	}
+	return o.getAnswers(ctx, questions, watch)
+}
 
+// getAnswers returns the answers to questions, from the cache or from the sites.
+func (o *Overview) getAnswers(ctx context.Context, questions []question, watch bool) answers {
 	result := answers{}
 	for q, receipt := range o.served.get(ctx, questions, watch) {
 		// If the record has changed in the meantime, the answer may be about the new record, so it is ignored.
 		if current, _ := o.Node.Catalog().Get(q.ref); current.GetRevision() == q.revision {
-			result[refAtSite{q.ref, q.site}] = &receipt
+			result[refAtSite{ref: q.ref, site: q.site, purged: q.purged}] = &receipt
 		}
 	}
 	return result
 }
 
-// questionsFor returns a question for each record that a site should serve according to h, its last report.
+// questionsFor returns a question for each record that a site should serve according to h, its last report, and
+// for each purged image that it may have from earlier.
 func (o *Overview) questionsFor(view tree.HealthView, h *treev1.SiteHealth, records []*catalogv1.Record) (out []question) {
 	for _, rec := range records {
 		if rec == nil {
@@ -99,8 +122,30 @@ func (o *Overview) questionsFor(view tree.HealthView, h *treev1.SiteHealth, reco
 		ref := catalog.RefOf(rec)
 		verdict := o.Fabric(view).At(status.ReportFor(view, h), ref, rec)
 		if verdict.IsConfirmable() {
-			out = append(out, question{h.GetGroup(), h.GetSite(), ref, rec.GetRevision(), verdict.Digest})
+			q := questionAbout(h, rec)
+			q.digest = verdict.Digest
+			out = append(out, q)
 		}
+		out = append(out, o.imageQuestions(view, h, rec)...)
 	}
 	return out
+}
+
+// imageQuestions returns a question for each image that a record purges, and that the registry of a site may have
+// without reporting it. h is the site's last report.
+func (o *Overview) imageQuestions(view tree.HealthView, h *treev1.SiteHealth, rec *catalogv1.Record) (out []question) {
+	if !catalog.IsPurge(rec) {
+		return nil
+	}
+	for _, digest := range o.Fabric(view).At(h, catalog.RefOf(rec), rec).ImagesToAskFor() {
+		q := questionAbout(h, rec)
+		q.purged = digest
+		out = append(out, q)
+	}
+	return out
+}
+
+// questionAbout returns a question to a site about a record. It expects that the site serves nothing.
+func questionAbout(h *treev1.SiteHealth, rec *catalogv1.Record) question {
+	return question{group: h.GetGroup(), site: h.GetSite(), ref: catalog.RefOf(rec), revision: rec.GetRevision()}
 }

@@ -69,7 +69,7 @@ type Overview struct {
 // New returns the overview of a site.
 func New(deps Deps) *Overview {
 	o := &Overview{Deps: deps}
-	o.served = newServedCache(o.askServed)
+	o.served = newServedCache(o.AskServed)
 	o.running = newRunningPoll(deps.Clusters.Ask)
 	o.former = lru.New[catalog.Ref, []formerRecord](maxFormerRefs)
 	return o

@@ -102,7 +102,7 @@ func (o *Overview) askForPushes(ctx context.Context, repository string) []trust.
 		}
 		wg.Go(func() {
 			// The error is ignored: a site that can't be asked contributes no pushes.
-			found[i], _ = o.askServed(ctx, h.GetGroup(), h.GetSite(), []string{repository})
+			found[i], _ = o.AskServed(ctx, h.GetGroup(), h.GetSite(), []string{repository})
 		})
 	}
 	wg.Wait()

@@ -5,12 +5,13 @@ package overview
 //
 //   - Without a nonce (AskReceipts), the site answers from its store. It leaves out the refs that it has never
 //     processed, or can't confirm.
-//   - With a nonce (askServed), the site also asks its registry. It then sets Asked, and Shown is the digest
+//   - With a nonce (AskServed), the site also asks its registry. It then sets Asked, and Shown is the digest
 //     that the registry serves now. The signature covers the nonce, so an old answer can't be replayed.
 
 import (
 	"context"
 	"crypto/rand"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -50,12 +51,23 @@ func (o *Overview) askReceipts(ctx context.Context, req *adminv1.ReceiptsRequest
 	return o.Router.Site(ctx, req.GetSite()).Receipts(peers.OnBehalf(ctx, "site "+o.Config.Site), req)
 }
 
-// askServed asks a site which images its registry serves now for the given refs. With TLS, it verifies the
-// signature, so that no other site can forge the answer.
-func (o *Overview) askServed(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error) {
+// AskServed asks a site which images its registry serves now for the given refs. With TLS, it verifies the
+// signature, so that no other site can forge the answer. An entry in the form REPOSITORY@DIGEST asks whether the
+// registry has that image.
+func (o *Overview) AskServed(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error) {
 	nonce := make([]byte, nonceSize)
 	_, _ = rand.Read(nonce) // it never fails
-	resp, err := o.askReceipts(ctx, &adminv1.ReceiptsRequest{Site: site, Refs: refs, Nonce: nonce})
+
+	req := &adminv1.ReceiptsRequest{Site: site, Nonce: nonce}
+	for _, text := range refs {
+		if strings.Contains(text, "@") {
+			req.Images = append(req.Images, text)
+		} else {
+			req.Refs = append(req.Refs, text)
+		}
+	}
+
+	resp, err := o.askReceipts(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -77,6 +89,8 @@ func (o *Overview) SignReceipts(
 	switch {
 	case !usesTLS && !hasNonce:
 		return nil, status.Error(codes.FailedPrecondition, "without TLS, this site has no key to sign with")
+	case len(req.GetImages()) > 0 && !hasNonce:
+		return nil, status.Error(codes.InvalidArgument, "a request for images needs a nonce")
 	case len(req.GetNonce()) > maxNonceSize:
 		return nil, status.Errorf(codes.InvalidArgument, "a nonce of %d bytes, at most %d", len(req.GetNonce()), maxNonceSize)
 	}
@@ -90,6 +104,13 @@ func (o *Overview) SignReceipts(
 	receipts, err := o.collectReceipts(ctx, refs, hasNonce)
 	if err != nil {
 		return nil, err
+	}
+	for _, image := range req.GetImages() {
+		receipt, err := o.imageReceipt(ctx, image)
+		if err != nil {
+			return nil, err
+		}
+		receipts = append(receipts, receipt)
 	}
 
 	out := &adminv1.ReceiptsResponse{}
@@ -126,6 +147,26 @@ func (o *Overview) collectReceipts(ctx context.Context, refs []catalog.Ref, hasN
 		}
 	}
 	return receipts, nil
+}
+
+// imageReceipt asks the registry whether it has an image, which has the form REPOSITORY@DIGEST. If the registry does
+// not answer, the receipt lacks Asked.
+func (o *Overview) imageReceipt(ctx context.Context, image string) (trust.Receipt, error) {
+	receipt := trust.Receipt{Ref: image}
+	repository, digest, _ := strings.Cut(image, "@")
+	if !registry.ValidRepository(repository) || !catalog.ValidDigest(digest) {
+		return receipt, status.Errorf(codes.InvalidArgument, "%q is no image: write REPOSITORY@DIGEST", image)
+	}
+	if o.Registry == nil {
+		return receipt, nil
+	}
+
+	found, err := o.Registry.HasImage(ctx, repository, digest)
+	receipt.Asked = err == nil
+	if found {
+		receipt.Shown = digest
+	}
+	return receipt, nil
 }
 
 func receiptToProto(receipt trust.Receipt) *adminv1.DeliveryReceipt {

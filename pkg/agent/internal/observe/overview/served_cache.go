@@ -39,6 +39,17 @@ type question struct {
 	ref         catalog.Ref
 	revision    uint64 // the revision of the ref's record
 	digest      string // the image that the site should serve
+	// purged is the digest of an image that the ref's record purges. If it is set, the question is whether the
+	// registry has that image, whatever its tags are.
+	purged string
+}
+
+// subject returns the ref or the image that a question is about, as a request names it.
+func (q question) subject() string {
+	if q.purged != "" {
+		return q.ref.Repository + "@" + q.purged
+	}
+	return q.ref.String()
 }
 
 // reply is a site's answer to a question. The receipt is the site's statement of which image it serves. If the
@@ -64,6 +75,9 @@ func (r reply) maxAge(q question, watch bool) time.Duration {
 
 	if status.ServedDigest(r.receipt) != q.digest {
 		return time.Second // the site may be about to repair that
+	}
+	if q.purged != "" && !r.receipt.Asked {
+		return 3 * time.Second // a purge waits for the answer of the registry
 	}
 	if watch {
 		return watchedReplyAge
@@ -208,7 +222,7 @@ func (s *servedCache) uncached(questions []question, fresh freshness) (out []que
 func (s *servedCache) askSite(ctx context.Context, questions []question) error {
 	refs := make([]string, len(questions))
 	for i, q := range questions {
-		refs[i] = q.ref.String()
+		refs[i] = q.subject()
 	}
 
 	receipts, err := s.ask(ctx, questions[0].group, questions[0].site, refs)
@@ -221,8 +235,10 @@ func (s *servedCache) askSite(ctx context.Context, questions []question) error {
 		byRef[r.Ref] = r
 	}
 	for _, q := range questions {
-		r, ok := byRef[q.ref.String()]
-		s.replies.Add(q, reply{at: time.Now(), failed: err != nil || !ok, receipt: r})
+		// An older agent ignores the questions about images. Their receipts then stay empty.
+		r, ok := byRef[q.subject()]
+		lacksRef := !ok && q.purged == ""
+		s.replies.Add(q, reply{at: time.Now(), failed: err != nil || lacksRef, receipt: r})
 	}
 	return err
 }

@@ -19,7 +19,8 @@ import (
 
 func ask200() (questions []question) {
 	for i := range 200 {
-		questions = append(questions, question{"hq/gd", fmt.Sprintf("s%03d", i), catalog.Ref{Repository: "app", Tag: "1"}, 7, "sha256:a"})
+		ref := catalog.Ref{Repository: "app", Tag: "1"}
+		questions = append(questions, question{group: "hq/gd", site: fmt.Sprintf("s%03d", i), ref: ref, revision: 7, digest: "sha256:a"})
 	}
 	return questions
 }

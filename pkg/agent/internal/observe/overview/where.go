@@ -93,7 +93,8 @@ func (o *Overview) siteRefs(
 		// If the site can't report on its registry, another member that uses the same registry may do so. That
 		// member is then named as the stand-in.
 		report := o.Fabric(view).ReportOf(status.ReportFor(view, h), ref)
-		report.Answer = siteAnswers[refAtSite{ref, h.GetSite()}]
+		report.Answer = siteAnswers[refAtSite{ref: ref, site: h.GetSite()}]
+		report.ImageAnswer = siteAnswers.aboutImages(ref, report.Site.GetSite())
 		s := o.siteRef(view, report, ref, rec, advise)
 		s.Site = h.GetSite()
 		s.KeepsWhole = o.keepsWhole(h, rec)

@@ -294,6 +294,33 @@ func (r *Registry) HasHold(repo, digest string) (bool, error) {
 	return inRepo != HoldAbsent || private != HoldAbsent, errors.Join(err, privateErr)
 }
 
+// HasImage asks the registry whether it has an image of a repository: with or without a tag, or under a private hold.
+// It does not use the store, so the result is also right after the agent has lost its data.
+func (r *Registry) HasImage(ctx context.Context, repo, digest string) (bool, error) {
+	if found, err := r.hasManifestNow(ctx, repo, digest); found || err != nil {
+		return found, err
+	}
+
+	hold := HoldRef(registry.HeldRepository, repo, digest)
+	found, err := r.hasManifestNow(ctx, hold.Repository, hold.Tag)
+	if refusal, ok := errors.AsType[*registry.Error](err); ok && refusesPrivateHolds(refusal) {
+		return false, nil // This site keeps its holds in the images' own repositories.
+	}
+	return found, err
+}
+
+// hasManifestNow asks the registry for a tag or a digest. If a rule refuses the pull, the manifest exists.
+func (r *Registry) hasManifestNow(ctx context.Context, repo, reference string) (bool, error) {
+	_, err := r.Resolve(ctx, repo, reference)
+	switch {
+	case err == nil, errors.Is(err, registry.ErrPullRule):
+		return true, nil
+	case errors.Is(err, registry.ErrNotFound), IsClosed(err):
+		return false, nil
+	}
+	return false, err
+}
+
 // HasHoldIn reports whether the store records that the hold of a digest has been put in a location. A hold
 // that is only begun does not count.
 func (r *Registry) HasHoldIn(location, repo, digest string) (bool, error) {

@@ -69,6 +69,13 @@ func isLeftoverReportCurrent(site *treev1.SiteHealth, record *catalogv1.Record, 
 	return followed != nil && hasCheckedRecord
 }
 
+// mayHaveUnreported reports whether a group may once have got a record that it does not want now. A report can't
+// prove that nothing is left of it: a site lists no image without a tag, and no tag that it has forgotten with its
+// data.
+func mayHaveUnreported(record *catalogv1.Record, group Group) bool {
+	return group.Unsubscribed == NotKept || catalog.MatchScope(group.Stored.GetDropped(), record.GetRepository())
+}
+
 // searchLeftovers searches a site's report for a leftover tag that is in repo and satisfies match. The returned
 // tag is nil unless the result is LeftoverListed.
 func searchLeftovers(
@@ -149,11 +156,16 @@ func droppedProblem(group string, record *catalogv1.Record, tag, digest string) 
 	fix := sentence.New("fix-leftover-dropped", "let the group get the repository again; or leave it out of its "+
 		"subscription, and remove its tags there: fanoutctl deletions allow --group %s %s", group, repo)
 	if catalog.IsPurge(record) { // removing the tag is not enough, since the image could still be pulled by its digest
-		fix = sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
+		fix = fixUnreachedPurge()
 	}
 
 	return causes.New(cause.Unsubscribed,
 		sentence.Join(describeLeftover(tag, digest), sentence.New("leftover-dropped", "%s no longer gets %s", group, repo)), fix)
+}
+
+// fixUnreachedPurge returns the advice for a purged image at a group that no longer gets its repository.
+func fixUnreachedPurge() *sentence.Sentence {
+	return sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
 }
 
 // describeLeftover returns the sentence that a site still serves a tag. digest is empty if the site does not

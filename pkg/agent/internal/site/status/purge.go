@@ -6,11 +6,18 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
+
+// ImageAnswer returns what a site has just answered when it was asked whether its registry has the image with a
+// digest. It returns nil if the site has not answered, and an empty receipt if its agent is too old for the question.
+type ImageAnswer func(digest string) *trust.Receipt
 
 // withPurge is for a record that purges images, so that every site must remove them for good. It turns the verdict
 // about the record's tag at a site into a verdict about the purge there. The site's report lists each purge, by
@@ -18,12 +25,12 @@ import (
 //
 // A site counts as purged only if it reports the purge as done. That its tag is deleted is not enough, since
 // an older agent treats a purge as a plain deletion.
-func (v Verdict) withPurge() Verdict {
+func (v Verdict) withPurge(imageAnswer ImageAnswer) Verdict {
 	if v.State.Is(states.Unknown, states.NoRegistry) {
 		return v
 	}
 	if v.State == states.Unsubscribed {
-		return v.withUnreachedPurge()
+		return v.withUnreachedPurge(imageAnswer)
 	}
 
 	if v.isTagDeleted() && slices.Contains(v.site.GetPurges().GetDone(), v.record.GetRevision()) {
@@ -93,9 +100,9 @@ func (v Verdict) isAgentTooOld(open *treev1.OpenPurge) bool {
 }
 
 // withUnreachedPurge is like withPurge, for a site that gets no records of the repository, so that the purge
-// does not reach it. Such a site matters for the purge only if it may still serve a purged image under a
-// leftover tag, which is a tag that its group no longer wants.
-func (v Verdict) withUnreachedPurge() Verdict {
+// does not reach it. Such a site matters for the purge only if it may still have a purged image from earlier. Its
+// report shows the leftover tags, which are tags that its group no longer wants. Its registry must rule out the rest.
+func (v Verdict) withUnreachedPurge(imageAnswer ImageAnswer) Verdict {
 	if v.Leftover == LeftoverUnreported {
 		return v.withPurgeState(states.Waiting, states.PurgeWaits, sentence.New("leftover-unreported",
 			"the site does not get the repository, but has not reported yet whether it still has tags of it"), nil /* problem */)
@@ -104,13 +111,59 @@ func (v Verdict) withUnreachedPurge() Verdict {
 	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
 	state, tag := searchLeftovers(v.site.GetLeftovers(), v.record.GetRepository(), isPurged)
 	if state == NoLeftover {
-		return v
+		return v.withImageAnswers(imageAnswer)
 	}
 
 	// tag is nil if the site has more leftovers than it lists. The digest and the tag's name are then empty.
 	v.Digest = tag.GetDigest()
 	problem := droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), v.Digest)
 	return v.withPurgeState(states.Failed, states.PurgeRefused, nil /* reason */, problem)
+}
+
+// ImagesToAskFor returns the digests of the purged images that the site's registry may have without reporting them.
+// The verdict must be made without Report.ImageAnswer.
+func (v Verdict) ImagesToAskFor() []string {
+	if v.State != states.Unsubscribed || !v.MayHaveUnreported {
+		return nil
+	}
+	return v.record.GetLifecycle().GetPurged()
+}
+
+// withImageAnswers is withUnreachedPurge for a site that reports no purged image. The verdict stays as it is only if
+// the registry has denied each image that it may have.
+func (v Verdict) withImageAnswers(imageAnswer ImageAnswer) Verdict {
+	if imageAnswer == nil {
+		return v
+	}
+
+	site := v.site.GetSite()
+	result := v
+	for _, digest := range v.ImagesToAskFor() {
+		answer := imageAnswer(digest)
+		switch {
+		case answer != nil && *answer == trust.Receipt{}:
+			tooOld := causes.New(cause.OlderVersion,
+				sentence.New("image-unasked", "the site has had the repository, and its agent is too old to look for the image"),
+				causes.Upgrade(site))
+			return v.withPurgeState(states.Accepted, states.PurgeTooOld, nil /* reason */, tooOld)
+		case answer == nil || !answer.Asked:
+			unanswered := sentence.New("image-unanswered",
+				"the site has had the repository, and has not answered whether its registry still has the image")
+			result = v.withPurgeState(states.Waiting, states.PurgeWaits, unanswered, nil /* problem */)
+		case answer.Shown != "":
+			v.Digest = digest
+			return v.withPurgeState(states.Failed, states.PurgeRefused, nil /* reason */, v.leftImageProblem())
+		}
+	}
+	return result
+}
+
+// leftImageProblem describes the purged image v.Digest, which the registry of a site has from earlier.
+func (v Verdict) leftImageProblem() *treev1.Trouble {
+	summary := sentence.Join(
+		sentence.New("leftover-image", "the site's registry still has %s", digests.Short(v.Digest)),
+		sentence.New("leftover-dropped", "%s no longer gets %s", v.site.GetGroup(), v.record.GetRepository()))
+	return causes.New(cause.Unsubscribed, summary, fixUnreachedPurge())
 }
 
 // withPurgeState returns the verdict with the cause Purging, the given states of the ref and of the purge, and

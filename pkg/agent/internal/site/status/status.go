@@ -80,6 +80,9 @@ type Report struct {
 	// Answer is the site's answer to a request, just now, about what its registry serves. It is nil if the
 	// site was not asked, or did not answer.
 	Answer *trust.Receipt
+	// ImageAnswer has the site's answers about the images of a purge that does not reach it. It is nil if the
+	// caller only describes the site's report, and does not decide whether the purge is complete there.
+	ImageAnswer ImageAnswer
 
 	// TagOnly means that the caller is only interested in the tag. Whether the images of a purge are gone is
 	// then ignored.
@@ -158,6 +161,9 @@ type Verdict struct {
 
 	// Leftover describes whether the site still serves the tag. It is set only if State is Unsubscribed.
 	Leftover Leftover
+	// MayHaveUnreported means that the registry may have the tag or its images, although the site's report lists
+	// no such leftover. Only the registry can tell. It is set only if State is Unsubscribed.
+	MayHaveUnreported bool
 	// OnDemand describes whether the site fetches the image when a client pulls it. It is set only if State is
 	// Unsubscribed.
 	OnDemand desired.Availability
@@ -200,7 +206,7 @@ func Of(record *catalogv1.Record, group Group, report Report) Verdict {
 		v = v.withHop(hop, group)
 	}
 	if catalog.IsPurge(record) && !report.TagOnly {
-		v = v.withPurge()
+		v = v.withPurge(report.ImageAnswer)
 	}
 	if report.Answer != nil && v.IsConfirmable() {
 		v = v.withAnswer(*report.Answer, group.Reader)
@@ -228,6 +234,7 @@ func fromReport(record *catalogv1.Record, group Group, report Report) Verdict {
 		v.Pending = nil
 		v.Certain = true
 		v.Leftover, v.Digest = v.findLeftover(group)
+		v.MayHaveUnreported = mayHaveUnreported(record, group)
 		v.OnDemand = group.OnDemand
 		return v.withState(states.Unsubscribed, group.Unsubscribed)
 	case site.GetCloned():
