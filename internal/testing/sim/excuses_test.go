@@ -42,7 +42,7 @@ var (
 	notBackByFault   = newExcuse("explained: a rollback ends without a group that had a fault or a freeze")
 	notBackByAction  = newExcuse("explained: a rollback ends without headquarters, where another action has changed the tag")
 	notBackBeforeFix = newExcuse("explained: a promotion supersedes a rollback, which names the groups that have not gone back yet")
-	leftoverTag      = newExcuse("explained: a purge or a rollback names a group that has dropped the repository")
+	leftoverTag      = newExcuse("explained: a purge or a rollback names a group that has dropped the repository, or forgotten the tag")
 	purgeKept        = newExcuse("explained: a purge does not complete, since another tag or a new push has the image")
 	removalsApproved = newExcuse("explained: a lower keep from headquarters removes ten tags or more, and is approved")
 	deletionHeld     = newExcuse("explained: the deletion of a promoted tag waits for a person")
@@ -60,7 +60,7 @@ var (
 // These are exceptions to guarantees. docs/guarantees.md states each of them.
 var (
 	copyDestroyed     = newExcuse("guarantee 1: publish counts a complete copy that a fault has just destroyed")
-	strayTag          = newExcuse("guarantee 2: an agent that has lost its data keeps a tag that it does not follow")
+	forgottenTag      = newExcuse("guarantee 2: an agent that has lost its data does not clean up an unwanted tag or hold from before")
 	falseConflict     = newExcuse("guarantee 2: an agent that has lost its data takes a very old image for a rival")
 	onlyInBackup      = newExcuse("guarantee 2: the moves of a tag that only the lost headquarters had are not checked")
 	budgetsApplied    = newExcuse("guarantee 2: the budgets are applied again after a restore")
@@ -73,7 +73,6 @@ var (
 	forgottenCity     = newExcuse("guarantee 8: a province that has lost its data is synced without what only a city needs")
 	lossUnnoticed     = newExcuse("guarantee 8: a report does not know yet that a fault has removed a tag")
 	frozenSynced      = newExcuse("guarantee 8: a frozen site is synced, although a tag waits for the thaw")
-	leftoverImage     = newExcuse("guarantee 8: a purged image stays at a group that has dropped its repository")
 	newMachineAhead   = newExcuse("guarantee 9: a frozen agent that has lost its data puts an image that had not arrived yet")
 	gapUnnoticed      = newExcuse("guarantee 9: a soak counts the time until headquarters notices that the canary is unreachable")
 	freezeBypassed    = newExcuse("guarantee 9: a city that follows its fallback parent misses its province's freeze or thaw")

@@ -324,6 +324,9 @@ func (t *site) forget(path string) {
 		child.unknown = child.unknown || len(t.group.sites) == 1 && path != metaDB
 	}
 	t.forgot = t.forgot || path != raftDB
+	if t.registry != nil && path != raftDB {
+		t.tagsAtLoss = t.registry.Tags()
+	}
 	mayGoBack := t.s.excused(backAfterLoss, t.group.fallback && len(t.group.sites) == 1 && path == wholeDataDir)
 	for _, f := range t.s.refs {
 		if t.registry != nil && path != raftDB {

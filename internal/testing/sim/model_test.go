@@ -194,7 +194,7 @@ func (t *site) mayRemove(f *ref) bool {
 // strays reports whether subscribe.keep may leave a tag as it is, because the agent can't know that it has put it.
 // s.mu is held.
 func (t *site) strays(f *ref) bool {
-	return t.s.excused(strayTag, t.mayLeaveOut(f) && f.last(t.group) != "" && t.hasForgotten(f))
+	return t.s.excused(forgottenTag, t.mayLeaveOut(f) && f.last(t.group) != "" && t.hasForgotten(f))
 }
 
 // hasForgotten reports whether a tag has not moved since an agent of the registry lost its data. s.mu is held.

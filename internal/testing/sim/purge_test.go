@@ -94,7 +94,10 @@ func (s *sim) watchPurge(img *image) {
 			switch {
 			case claim.GetState() == "unsubscribed" && s.excused(demandChanges, mayHaveSubscribed):
 				unheard = append(unheard, t)
-			case claim.GetState() == "delivered" || claim.GetState() == "unsubscribed":
+			case claim.GetState() == "unsubscribed":
+				t.checkPurgedTags(img)
+				t.checkLacksPurged(img)
+			case claim.GetState() == "delivered":
 				t.checkPurgedTags(img)
 			case !s.excused(leftoverTag, claim.GetPurge() == "refused" && t.hasDropped(img.repo)):
 				open = append(open, fmt.Errorf("%v", claim))
@@ -132,16 +135,14 @@ func (t *site) checkWithdrawn(command string, f *ref, img *image) {
 	if t.shows(f) != img.top.Digest || isPushedAgain {
 		return
 	}
-	isFollowed := !t.hasDropped(f.repo) && !t.mayLeaveOut(f)
-	if !t.s.excused(strayTag, !isFollowed && t.hasForgotten(f)) {
-		t.s.violated("explained: %s has reported success, but %s still shows %s as %s", command, t.name, f, short(img.top.Digest))
-	}
+	t.s.violated("explained: %s has reported success, but %s still shows %s as %s", command, t.name, f, short(img.top.Digest))
 }
 
-// checkPurged returns an error if the registry still has the manifest of a purged image. s.mu is held.
+// checkPurged returns an error if the registry still has the manifest of a purged image. In a dropped repository
+// the image stays, and checkLeftImages checks that the purge names the site. s.mu is held.
 func (t *site) checkPurged() error {
 	left := filter(t.s.imageList, func(img *image) bool {
-		return img.purged && t.hasManifest(img) && !t.s.excused(leftoverImage, t.hasDropped(img.repo))
+		return img.purged && t.hasManifest(img) && !t.s.excused(leftoverTag, t.hasDropped(img.repo))
 	})
 	return unless(len(left) == 0, "%s still has the purged images %v", t.name, left)
 }

@@ -236,8 +236,8 @@ func (s *sim) holdsEnded() error {
 			if !isHold || img == nil {
 				continue
 			}
-			isForgotten := slices.ContainsFunc(t.registryUsers(), func(user *site) bool { return user.forgot })
-			if s.excused(strayTag, isForgotten && t.hasDropped(img.repo)) {
+			isForgotten := slices.ContainsFunc(t.registryUsers(), func(user *site) bool { return user.tagsAtLoss[name] != "" })
+			if s.excused(forgottenTag, isForgotten && t.hasDropped(img.repo)) {
 				continue
 			}
 			if pin := s.refs[img.pinName()]; pin == nil || pin.last(s.hq()) == "" {

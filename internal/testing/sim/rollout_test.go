@@ -286,7 +286,7 @@ func (x *rollout) checkRolledBack() {
 		}
 		switch {
 		case !catalog.LeftBehind(x.state, stored):
-		case x.excused(leftoverTag, hasSecret && g.wavered):
+		case x.excused(leftoverTag, hasSecret && g.wavered || x.isForgottenAt(g)):
 		case x.excused(notBackByAction, g.parent == nil && x.overlapped):
 		case x.excused(notBackBeforeFix, x.mayAbort && x.state.GetSupersededBy() != ""):
 		case x.excused(notBackByFault, g.pathImpairedSince(x.wentBack) || g.frozenSince(x.wentBack)):

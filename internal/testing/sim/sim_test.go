@@ -167,11 +167,13 @@ func runSeed(t *testing.T, seed uint64) {
 		s.checkEarlierImages()
 		s.checkProblemsEnd()
 		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
+		s.checkLeftImages()
 		s.checkQuietLinks()
 		if s.secured() {
 			stopClients = s.startClients(pulls)
 			s.haveBadDay(recovery, saved())
 			stopClients()
+			s.checkLeftImages()
 		}
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})

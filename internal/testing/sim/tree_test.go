@@ -121,6 +121,8 @@ type site struct {
 	unsure  bool
 	forgot  bool      // its agent has lost its data at some time
 	logFull time.Time // since when its raft log can't be written; zero if it can
+	// tagsAtLoss has the tags and holds that its registry had when its agent last lost its data.
+	tagsAtLoss map[string]string
 	// agentDown and registryDown are the starts of faults that last; zero without one.
 	agentDown, registryDown time.Time
 	// logRefused is when a write to the raft log first failed, during a fault that lasts.

@@ -62,7 +62,7 @@ var mutants = []mutant{
 	{
 		guarantee: "a purge names the sites that keep the image: ignore those that no longer subscribe",
 		file:      "pkg/agent/internal/site/status/purge.go",
-		old:       "return v.withUnreachedPurge()",
+		old:       "return v.withUnreachedPurge(imageAnswer)",
 		broken:    "return v",
 		sim:       "TestDroppedRepository", simSays: "explained: the purge",
 	},
@@ -72,6 +72,20 @@ var mutants = []mutant{
 		old:       "if !isInShadow && verdict.State != states.Unsubscribed {",
 		broken:    "if !isInShadow {",
 		sim:       "TestDroppedRepository", simSays: "explained: the rollback",
+	},
+	{
+		guarantee: "a rollback names the sites that have forgotten the tag: believe their reports",
+		file:      "pkg/agent/internal/rollout/leftovers.go",
+		old:       "if !mustAsk || o.served == nil {",
+		broken:    "if true || !mustAsk {",
+		sim:       "TestDroppedAndForgotten", simSays: "explained: the rollback",
+	},
+	{
+		guarantee: "a purge names the sites that keep the image without a tag: believe their reports",
+		file:      "pkg/agent/internal/site/status/purge.go",
+		old:       "return v.withImageAnswers(imageAnswer)",
+		broken:    "return v",
+		sim:       "TestDroppedWithoutTag", simSays: "explained: the purge",
 	},
 	{
 		guarantee: "a restore moves no tag back: let sites follow the backup",
