@@ -167,7 +167,7 @@ func TestUnreported_InvalidQuestions(t *testing.T) {
 	})
 }
 
-// A city gets the deletions of the tags that it leaves out. It carries them out, although it has forgotten those tags.
+// A rollback or a purge deletes a tag that a city leaves out, and has forgotten. The city is done only when the tag is gone.
 func TestUnreported_DeletionAfterLostData(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city := startLastingCity(t)
