@@ -294,6 +294,45 @@ func (m *Machine) saveFormerRecord(next *catalogv1.Record) {
 	}
 }
 
+// saveLostRecord takes the place of saveFormerRecord when a restore takes a lost record back as next. Although next
+// has a new revision, the lost record may have been current when a freeze started.
+//
+// If the lost record is from after the start of a freeze, the record from the backup counts only if the freeze is older
+// than the backup. Otherwise other lost changes may lie between the two, so the image at the freeze is not known.
+func (m *Machine) saveLostRecord(lost, next *catalogv1.Record) {
+	ref := RefOf(next)
+	stored, _ := m.get(ref)
+	for _, f := range m.allFreezes(m.time()) {
+		if isRecordBeforeFreeze(next, f) || formerAt(m.frozenTag(ref), f) != nil {
+			continue
+		}
+
+		former := lost
+		if !isRecordBeforeFreeze(lost, f) && m.isBeforeBackup(f) {
+			former = stored
+		}
+		if former == nil || !isRecordBeforeFreeze(former, f) {
+			continue
+		}
+
+		addition := emptyFrozenTag(ref)
+		addition.Former = []*catalogv1.FormerRecord{{
+			Record:     m.withoutTraces(former),
+			ReplacedBy: next.Revision,
+			ReplacedAt: next.PublishedAt,
+		}}
+		m.addFrozenTags(addition)
+	}
+}
+
+// isBeforeBackup reports whether the backup of the last restore has all changes up to the start of a freeze.
+func (m *Machine) isBeforeBackup(f *catalogv1.Freeze) bool {
+	if len(m.ancestors) == 0 || f.Revision == nil {
+		return false
+	}
+	return f.GetRevision() <= m.ancestors[len(m.ancestors)-1].GetPosition().GetRevision()
+}
+
 // addFrozenTags adds the former records and the reports in tags that are not stored yet. It skips a tag that
 // would become too large.
 func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {

@@ -401,7 +401,6 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 	}
 	m.forgetLapses(RefOf(rec))
 
-	m.saveFormerRecord(rec)
 	m.put(rec)
 	m.setPosition(&catalogv1.Position{
 		Epoch:    m.position.Epoch,

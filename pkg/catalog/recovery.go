@@ -115,6 +115,9 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	returned.Signature = nil
 
 	e := m.newEdit(returned.PublishedBy)
+	if m.level >= feature.RevisionRanges && returned.Revision > stored.GetRevision() {
+		e.lostRecord = proto.CloneOf(returned)
+	}
 	if request.Undecided {
 		return e.addCandidates(stored, returned, request.Decided)
 	}

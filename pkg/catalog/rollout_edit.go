@@ -40,6 +40,8 @@ type edit struct {
 	// lostDigests are the digests that lost when an operator decided a conflict. They go into the history of
 	// the ref that the command names.
 	lostDigests []string
+	// lostRecord is the record that a restore takes back, with its original revision. It is nil for other changes.
+	lostRecord *catalogv1.Record
 	// decisions lists, for each ref, the images that this edit chooses, with the time of that choice: see
 	// decisions.go.
 	decisions map[Ref][]*catalogv1.Decision
@@ -183,6 +185,11 @@ func (e *edit) commitRecord(ref Ref, isNamed bool, rolledBackDigests []string) (
 		rec.Releases = nil
 	}
 
+	if isNamed && e.lostRecord != nil {
+		e.machine.saveLostRecord(e.lostRecord, rec)
+	} else {
+		e.machine.saveFormerRecord(rec)
+	}
 	e.machine.commit(rec)
 	return true
 }
