@@ -28,8 +28,7 @@ type badDay struct {
 
 func (s *sim) haveBadDay(r *rand.Rand, saved backup) {
 	d := &badDay{pipeline: pipeline{s, r, stagedProject + "day"}, saved: saved}
-	defer s.disturb(s.hq())()
-	for _, g := range s.groups[1:] {
+	for _, g := range s.groups {
 		defer s.allowResends(g)()
 	}
 	if r.IntN(3) == 0 {
@@ -112,7 +111,7 @@ func (d *badDay) awaitCalm() (resume func()) {
 	d.stream.paused.Store(true)
 	d.sleep(streamPatience + time.Second)
 	hasDrawnFault := func(g *group) bool {
-		if g == d.hq() || slices.Contains(d.away, g) {
+		if slices.Contains(d.away, g) {
 			return g.faults > 1
 		}
 		return g.faults > 0
@@ -208,6 +207,7 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 	for _, member := range hq.sites {
 		defer d.lock(member.name)()
 	}
+	restarted := d.impair(hq)
 	for _, member := range hq.sites {
 		member.stop()
 	}
@@ -215,6 +215,7 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 	for _, member := range hq.sites {
 		member.boot()
 	}
+	restarted()
 	d.pushLatest()
 	for _, other := range d.sites {
 		if other.catalog().Position().GetEpoch() == t.catalog().Position().GetEpoch() {
@@ -267,6 +268,7 @@ func (d *badDay) recover() {
 	if len(d.away) > 1 {
 		d.reach(lostWithProvinceAway)
 	}
+	recovered := d.impair(d.hq())
 	d.stopHeadquarters()
 	d.stream.interrupt()
 	d.noteSurvivors(d.away)
@@ -278,6 +280,7 @@ func (d *badDay) recover() {
 	} else {
 		former = d.takeOver(d.standby)
 	}
+	recovered()
 	release()
 	d.sleep(between(d.r, 0, 40*time.Second))
 	for _, i := range d.r.Perm(len(d.cutLinks)) {

@@ -187,7 +187,11 @@ func (s *sim) checkTree(r *rand.Rand) {
 				if m.GetState() != "synced" || t.registry == nil {
 					continue
 				}
-				if err := t.checkSynced(isSettled); err != nil {
+				err := t.checkSynced(isSettled)
+				if at.group == s.hq() {
+					err = errors.Join(err, t.checkSyncedAfterRestore(at))
+				}
+				if err != nil {
 					s.violated("explained: %s reports %s as synced, but %v: %v", at.name, t.name, err, m)
 				}
 			}
@@ -199,15 +203,59 @@ func (s *sim) checkTree(r *rand.Rand) {
 func (t *site) checkSynced(isSettled func(*ref) bool) error {
 	s, g := t.s, t.group
 	for _, f := range s.allRefs() {
-		switch {
-		case t.shows(f) == f.last(g), !t.mustShow(f), t.mayNotKnow(f):
-		case s.excused(reportOverlaps, !isSettled(f)):
-		case s.excused(lossUnnoticed, f.lost[t]):
-		case s.excused(frozenSynced, g.frozenSince(time.Now())):
-		case s.excused(freezeBypassed, t.missesThaw()):
-		case s.excused(trimmedTag, t.mayRemove(f)):
-		default:
+		isExplained := t.shows(f) == f.last(g) || t.mayLagBehind(f) || s.excused(reportOverlaps, !isSettled(f))
+		if !isExplained {
 			return fmt.Errorf("it shows %s as %s, not %s", f, short(t.shows(f)), short(f.last(g)))
+		}
+	}
+	return nil
+}
+
+// mayLagBehind reports whether the site may be synced although it does not show a ref's last value. s.mu is held.
+func (t *site) mayLagBehind(f *ref) bool {
+	s, g := t.s, t.group
+	switch {
+	case !t.mustShow(f), t.mayNotKnow(f):
+	case s.excused(lossUnnoticed, t.mayNotHaveNoticedLoss(f)):
+	case s.excused(frozenSynced, g.frozenSince(time.Now()) && !t.hasLostFrozenTag(f)):
+	case s.excused(freezeBypassed, t.missesThaw()):
+	case s.excused(trimmedTag, t.mayRemove(f)):
+	default:
+		return false
+	}
+	return true
+}
+
+// mayNotHaveNoticedLoss reports whether a fault has removed a tag, and the site has had no undisturbed sweep since.
+// s.mu is held.
+func (t *site) mayNotHaveNoticedLoss(f *ref) bool {
+	isRecent := time.Now().Before(f.countsUntil[t])
+	return f.lost[t] && (isRecent || t.group.pathImpairedSince(time.Now().Add(-unnoticedLoss)))
+}
+
+// checkSyncedAfterRestore returns an error if a member of a restored headquarters must not call the site synced. The
+// model does not know the new revision of a restored tag, but it knows what the site's province had. s.mu is held.
+func (t *site) checkSyncedAfterRestore(reader *site) error {
+	s, g := t.s, t.group
+	epoch := s.catalog.Position().GetEpoch()
+	hasEpoch := func(snap *catalog.Snapshot) bool { return snap.Position().GetEpoch() == epoch }
+	if !s.restored || g.parent == nil || !reader.knows(hasEpoch) {
+		return nil
+	}
+
+	// A member that has just started or lost its data has no catalog yet.
+	hasOtherEpoch := func(snap *catalog.Snapshot) bool { return snap.Position().GetEpoch() != "" && !hasEpoch(snap) }
+	if t.knows(hasOtherEpoch) && !g.pathImpairedSince(time.Now()) {
+		return errors.New("it has not followed the restore")
+	}
+
+	for _, f := range s.allRefs() {
+		if !f.restored || len(f.orders) > 0 {
+			continue
+		}
+		isAsNewAsProvince := slices.Contains(f.values[g][f.survives[g]:], t.shows(f))
+		if !isAsNewAsProvince && !t.mayLagBehind(f) {
+			return fmt.Errorf("it shows %s as %s, although its province had a later value of %v", f, short(t.shows(f)), shorts(f.values[g]))
 		}
 	}
 	return nil
@@ -261,9 +309,9 @@ func (s *sim) checkWhy(r *rand.Rand) {
 	if err != nil {
 		mayBeUnknown := f.record == nil || catalog.Tombstone(f.record) || f.restored
 		isExplained := s.excused(unknownRef, status.Code(err) == codes.NotFound && mayBeUnknown) ||
-			s.excused(errorByFault, t.group.pathImpairedSince(began))
+			s.excused(errorByFault, t.group.pathImpairedSince(began) && mayComeFromFault(err))
 		if !isExplained {
-			s.violated("explained: why %s %s fails without a fault: %v", f.name, t.name, err)
+			s.violated("explained: why %s %s fails without a fault that explains it: %v", f.name, t.name, err)
 		}
 		return
 	}
@@ -283,7 +331,7 @@ func (s *sim) checkClaim(at *site, f *ref, claim *adminv1.SiteRef, isSettled boo
 	once := digest == "" || slices.Contains(f.shown[t], digest)
 	hasMovedSince := claim.GetOffline() && t.moved.After(claim.GetLastSeen().AsTime())
 	isExcused := !t.mustShow(f) || s.excused(reportOverlaps, !isSettled) ||
-		s.excused(lossUnnoticed, f.lost[t]) || s.excused(newMachineAhead, hasMovedSince && t.forgot && t.knows(isFrozen))
+		s.excused(lossUnnoticed, t.mayNotHaveNoticedLoss(f)) || s.excused(newMachineAhead, hasMovedSince && t.forgot && t.knows(isFrozen))
 	if !once || !isExcused {
 		s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
 			at.name, f.name, short(t.shows(f)), claim)

@@ -37,10 +37,26 @@ func isRefusal(err error) bool {
 	return slices.Contains(refusals, status.Code(err))
 }
 
+// faultCodes are the errors that a fault can explain. Internal is not among them, since it is always a mistake.
+var faultCodes = []codes.Code{
+	// An agent is down, hangs, is cut off, has no leader, or has a full disk.
+	codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted,
+	// An agent is behind, or an earlier attempt has succeeded although its answer was lost.
+	codes.FailedPrecondition, codes.NotFound, codes.Aborted,
+	// A clock is wrong, or a restored headquarters admits no user yet.
+	codes.Unauthenticated, codes.PermissionDenied,
+}
+
+// mayComeFromFault reports whether a fault can explain an error of an agent. An error without a status is from a registry.
+func mayComeFromFault(err error) bool {
+	answer, isFromAgent := status.FromError(err)
+	return !isFromAgent || slices.Contains(faultCodes, answer.Code())
+}
+
 // checkError checks that a fault explains the error of a call to a group. err may be nil. s.mu is held.
 func (s *sim) checkError(g *group, what string, began time.Time, err error) {
-	if err != nil && !s.excused(errorByFault, g.impairedSince(began)) {
-		s.violated("explained: %s fails at %s without a fault: %v", what, g.path, err)
+	if err != nil && !s.excused(errorByFault, g.impairedSince(began) && mayComeFromFault(err)) {
+		s.violated("explained: %s fails at %s without a fault that explains it: %v", what, g.path, err)
 	}
 }
 

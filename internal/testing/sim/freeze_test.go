@@ -149,6 +149,12 @@ func (t *site) missesThaw() bool {
 	return t.group.mayFallBack() && t.group.parent.frozenSince(t.s.began) && t.knows(isFrozen)
 }
 
+// hasLostFrozenTag reports whether a fault has removed a tag that the site must keep during a freeze. s.mu is held.
+func (t *site) hasLostFrozenTag(f *ref) bool {
+	hasAlwaysExisted := func(frozen *group) bool { return !f.wantedSince(t.group, "", frozen.frozenFrom) }
+	return f.lost[t] && t.shows(f) == "" && slices.ContainsFunc(t.group.frozenBy(), hasAlwaysExisted)
+}
+
 func isFrozen(snap *catalog.Snapshot) bool { return len(snap.Freezes(time.Now())) > 0 }
 
 // frozenBy returns the groups whose freezes certainly apply to this one now. s.mu is held.

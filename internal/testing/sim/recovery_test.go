@@ -285,6 +285,61 @@ func TestLostHeadquarters(t *testing.T) {
 	})
 }
 
+// startThreeTiers starts headquarters, a province and a city with one member each, and pushes one tag several times.
+// The backup has only the first push.
+func (s *sim) startThreeTiers() (city *group, f *ref, saved backup) {
+	province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+	city = s.addGroup(province, "city", groupSpec{registries: 1})
+	s.start()
+
+	r := rand.New(rand.NewPCG(1, 1))
+	f = s.ref("app/web:latest")
+	for range 6 {
+		s.push(r, f, s.newImage(r, f, 1<<10))
+		if saved == nil {
+			saved = s.backUp()
+		}
+	}
+	s.converge()
+	return city, f, saved
+}
+
+// A frozen city loses its disk after a restore. A push from after the restore must not count as older than the freeze.
+func TestFreezeOutlivesRestore(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.certificates = 24 * time.Hour
+		city, f, saved := s.startThreeTiers()
+		frozenImage := s.current(f)
+		s.freeze(city, time.Hour, false /* thaws */)
+
+		defer s.disturb(s.hq())()
+		s.destroyHeadquarters()
+		s.restore(saved)
+		s.awaitFollowers()
+
+		r := rand.New(rand.NewPCG(2, 2))
+		s.push(r, f, s.newImage(r, f, 1<<10))
+		city.sites[0].lose(wholeDataDir, true, 0)
+		s.until("the city has its image again", func() error {
+			return unless(city.sites[0].shows(f) == frozenImage, "it has not")
+		})
+	})
+}
+
+// Without signatures, no group follows a restore by itself. The periodic checks go on meanwhile.
+func TestChecksAfterRestore(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, _, saved := s.startThreeTiers()
+		s.watch()
+
+		recovered := s.disturb(s.hq())
+		s.destroyHeadquarters()
+		s.restore(saved)
+		recovered()
+		s.sleep(3 * time.Minute)
+	})
+}
+
 // recovery loses headquarters after some pushes that its backup lacks.
 func (x *largeTree) recovery() {
 	r, f := rand.New(rand.NewPCG(1, 1)), x.ref("app/web:latest")

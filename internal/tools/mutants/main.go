@@ -103,6 +103,28 @@ var mutants = []mutant{
 		sim:       "TestLostHeadquarters", simSays: "monotonic",
 	},
 	{
+		guarantee: "a freeze outlives a restore: use the lost revisions again",
+		file:      "pkg/catalog/restore.go",
+		old:       "if m.level < feature.RevisionRanges || !m.isHeadquarters {",
+		broken:    "if m.level <= feature.Latest {",
+		sim:       "TestFreezeOutlivesRestore", simSays: "frozen: ",
+	},
+	{
+		guarantee: "a fault explains only some errors: let why fail after a restore",
+		file:      "pkg/agent/internal/api/admin/why.go",
+		old:       "ref, err := overview.ParseRef(req.GetRef())",
+		broken: "if len(s.Node.Catalog().Ancestors()) > 0 {\nreturn nil, status.Error(codes.Internal, \"broken\")\n}\n" +
+			"ref, err := overview.ParseRef(req.GetRef())",
+		sim: "TestChecksAfterRestore", simSays: "explained: why",
+	},
+	{
+		guarantee: "synced is true after a restore: count a site with another history",
+		file:      "pkg/agent/internal/observe/overview/tree.go",
+		old:       "if otherHistory && states.OfSite(member) == states.Synced {\n\t\t\t// In another history, the site's revision stands for other changes, so the site counts as behind.\n\t\t\tmember.State = string(states.Behind)",
+		broken:    "if otherHistory {\n\t\t\tmember.State = string(states.Synced)",
+		sim:       "TestChecksAfterRestore", simSays: "it has not followed the restore",
+	},
+	{
 		guarantee: "a drill does no harm: let a successor that no group follows write to Harbor",
 		file:      "pkg/agent/internal/model/member/suspended.go",
 		old:       "	if recovery.IsUnfollowed(snap.Recovery()) {",
