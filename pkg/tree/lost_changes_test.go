@@ -186,7 +186,7 @@ func TestRemind_NeedsSignatures(t *testing.T) {
 			if table := r.gd.node.Catalog().Access(); len(table.GetRevocations()) != 1 {
 				t.Errorf("the province has %v", table)
 			}
-			if table := r.hq.node.Catalog().Access(); len(table.GetRevocations()) > 0 || r.hq.position().GetRevision() != 1 {
+			if table := r.hq.node.Catalog().Access(); len(table.GetRevocations()) > 0 || r.hq.position().GetRevision() != afterRestore+1 {
 				t.Errorf("headquarters has %v at %v", table, r.hq.position())
 			}
 		})

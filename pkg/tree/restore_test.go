@@ -115,7 +115,7 @@ func testRestoreChildrenContinue(t *testing.T) {
 		t.Fatal(err)
 	}
 	now := next.node.Catalog()
-	if p := now.Position(); now.Restoring() || p.GetRevision() != 1001 ||
+	if p := now.Position(); now.Restoring() || p.GetRevision() != afterRestore+1001 ||
 		p.GetEpoch() == saved.Position().GetEpoch() || !bytes.Equal(p.GetSum(), saved.Position().GetSum()) {
 		t.Errorf("restored to %v", p)
 	}
@@ -140,6 +140,9 @@ func testRestoreChildrenContinue(t *testing.T) {
 		t.Errorf("over a catalog that is in use: %v", err)
 	}
 }
+
+// afterRestore is what the first restore adds to the revision of its backup.
+const afterRestore = 1 << 32
 
 // misses waits until a root reports a lost member, which shows that it takes care of its group.
 func (s *site) misses(other *site) {
