@@ -165,7 +165,10 @@ func testRecoveryRollsBackALostWave(t *testing.T) {
 	hq.destroy()
 	hq.startEmpty()
 	hq.restoreCatalog(saved)
-	hq.waitForProblem(cause.NewerThanBackup)
+	hq.waitForProblem(cause.RolloutPaused)
+	time.Sleep(time.Minute)
+	waitAllServe("prod/web:live", bad, gd, hn)
+
 	release.steer("rollback")
 	waitAllServe("prod/web:live", stable, gd, hn)
 }

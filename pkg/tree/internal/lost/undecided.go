@@ -269,7 +269,9 @@ func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, grou
 func (n *newest) mayChangeOthers(current *catalogv1.Record, groups []*catalogv1.Group) bool {
 	hasOneImage := hasOnlyImage(n.record, catalog.TagDigest(n.record))
 	if NamesGroups(n.record) && !hasOneImage {
-		return !hasSameRollout(current, n.record)
+		release := recovery.LastRollout(n.record).GetTarget().GetDigest()
+		isRolledBack := recovery.Find(current.GetLifecycle().GetWithdrawn(), release) != nil
+		return !hasSameRollout(current, n.record) && !isRolledBack
 	}
 
 	// Any other record is the same for all groups.
