@@ -199,6 +199,7 @@ func (m *Machine) endResync(end *catalogv1.Import) (dropped []Ref) {
 		// These revisions belong to the old epoch.
 		m.prunedThrough = 0
 		m.prunedEarly = 0
+		m.forgetFreezeRevision(end.Position.Revision)
 	}
 
 	// Adopt the state that the parent has sent. The group lacks the tombstones that the parent has pruned.

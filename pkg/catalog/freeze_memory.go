@@ -325,6 +325,16 @@ func (m *Machine) saveLostRecord(lost, next *catalogv1.Record) {
 	}
 }
 
+// forgetFreezeRevision removes the revision from the group's freeze if the group now follows a catalog that has not
+// reached it, as after an abandoned takeover. All later pushes would otherwise count as older than the freeze. Its
+// time of start then decides.
+func (m *Machine) forgetFreezeRevision(head uint64) {
+	if m.level >= feature.RevisionRanges && m.freeze.GetRevision() > head {
+		m.freeze = proto.CloneOf(m.freeze)
+		m.freeze.Revision = nil
+	}
+}
+
 // isBeforeBackup reports whether the backup of the last restore has all changes up to the start of a freeze.
 func (m *Machine) isBeforeBackup(f *catalogv1.Freeze) bool {
 	if len(m.ancestors) == 0 || f.Revision == nil {

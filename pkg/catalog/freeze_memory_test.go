@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -84,5 +85,33 @@ func TestFreezes_Memory(t *testing.T) {
 	note(&catalogv1.NoteFreezes{})
 	if m.Snapshot().HasFrozenTags() {
 		t.Error("frozen tags outlast the freezes")
+	}
+}
+
+// TestFreezes_AbandonedTakeover: a group that goes back to lower revisions does not compare them with its freeze's.
+func TestFreezes_AbandonedTakeover(t *testing.T) {
+	m, now := catalog.New(), time.Unix(1e9, 0)
+	resync := func(epoch string, revision uint64) *catalogv1.Change {
+		position := &catalogv1.Position{Epoch: epoch, Revision: revision, Sum: make([]byte, 16)}
+		return &catalogv1.Change{Kind: &catalogv1.Change_Import{Import: &catalogv1.Import{Resync: epoch, End: true, Position: position}}}
+	}
+	freeze := &catalogv1.Freeze{Group: "hq/gd", Reason: "test", Until: timestamppb.New(now.Add(time.Hour))}
+
+	for _, change := range []*catalogv1.Change{
+		resync("successor", 1<<32+105),
+		{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze}}},
+		{Kind: &catalogv1.Change_AcceptEpoch{AcceptEpoch: &catalogv1.AcceptEpoch{Epoch: "former"}}},
+		resync("former", 120),
+	} {
+		command := &catalogv1.Command{Level: feature.Latest, Time: timestamppb.New(now), Changes: []*catalogv1.Change{change}}
+		if err := m.Apply(command)[0].Err; err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	snap := m.Snapshot()
+	pushed := &catalogv1.Record{Repository: "app/web", Tag: "new", Revision: 121, PublishedAt: timestamppb.New(now.Add(time.Minute))}
+	if atFreeze, _ := snap.AtFreeze(snap.Freeze(), pushed); atFreeze != nil {
+		t.Errorf("a push during the freeze counts as older than it: %v", snap.Freeze())
 	}
 }
