@@ -110,7 +110,6 @@ func testPredecessorBelievesOnlyItsStandby(t *testing.T) {
 	former.linkTo(gd).Cut()
 	former.linkTo(successor).Cut()
 	former.start()
-	time.Sleep(time.Minute)
 
 	identify := func(from, to *site, req *treev1.IdentifyRequest) *treev1.IdentifyResponse {
 		conn := dialGRPC(t, to.agent.Config.Fabric.Advertise, from.agent.Identity.ClientTLS(nil))
@@ -119,6 +118,16 @@ func testPredecessorBelievesOnlyItsStandby(t *testing.T) {
 		return answer
 	}
 	proof := identify(successor, successor, &treev1.IdentifyRequest{}).GetSuccessor()
+
+	// The groups of a new leader may be about to attach.
+	for !former.agent.Node.IsRoot() {
+		time.Sleep(10 * time.Millisecond)
+	}
+	identify(successor, former, &treev1.IdentifyRequest{Successor: proof})
+	if recovery.IsReplaced(former.agent.Node.Catalog().Recovery()) {
+		t.Fatal("headquarters gives up right after its election")
+	}
+	time.Sleep(time.Minute)
 
 	for _, caller := range []*site{former, gd, successor} {
 		identify(caller, former, &treev1.IdentifyRequest{Successor: proof})

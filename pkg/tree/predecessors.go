@@ -3,6 +3,7 @@ package tree
 import (
 	"context"
 	"slices"
+	"time"
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -92,7 +93,8 @@ func (n *Node) noteTakeover(ctx context.Context, snap *catalog.Snapshot, site st
 
 	caller := snap.Member(site)
 	isStandby := caller.GetStandby() && !caller.GetRemoved()
-	if !isStandby || !l.hasOnlyDetachedGroups(snap) {
+	groupsHadTime := time.Since(l.began) >= n.cfg.Timeouts.Probe // They must first find a new leader.
+	if !isStandby || !groupsHadTime || !l.hasOnlyDetachedGroups(snap) {
 		return
 	}
 
