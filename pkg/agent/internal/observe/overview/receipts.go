@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
@@ -249,6 +250,10 @@ func (o *Overview) addServed(ctx context.Context, ref catalog.Ref, receipt *trus
 
 	// refusal is set if the registry has the image, but a rule keeps clients from pulling it.
 	served, refusal, err := o.Registry.LookWithPlatforms(ctx, ref, receipt.Digest)
+	if local.IsClosed(err) {
+		receipt.Asked = true // The registry has answered: nothing that fanout delivers is in this repository.
+		return
+	}
 	if err != nil {
 		return
 	}
