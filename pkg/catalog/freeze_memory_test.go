@@ -92,7 +92,7 @@ func TestFreezes_Memory(t *testing.T) {
 func TestFreezes_AbandonedTakeover(t *testing.T) {
 	m, now := catalog.New(), time.Unix(1e9, 0)
 	resync := func(epoch string, revision uint64) *catalogv1.Change {
-		position := &catalogv1.Position{Epoch: epoch, Revision: revision, Sum: make([]byte, 16)}
+		position := &catalogv1.Position{Epoch: epoch, Revision: revision, Sum: make([]byte, 16), Scope: "all"}
 		return &catalogv1.Change{Kind: &catalogv1.Change_Import{Import: &catalogv1.Import{Resync: epoch, End: true, Position: position}}}
 	}
 	freeze := &catalogv1.Freeze{Group: "hq/gd", Reason: "test", Until: timestamppb.New(now.Add(time.Hour))}
