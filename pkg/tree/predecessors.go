@@ -3,8 +3,8 @@ package tree
 import (
 	"context"
 	"slices"
-	"time"
 	"sync"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
