@@ -106,4 +106,6 @@ const (
 	RecoverWaves = 12
 	// CheckAskedBy makes the reason of a failed check name the member that has sent its last request.
 	CheckAskedBy = 12
+	// SuspendedPurges makes the record of a purge say whether another record still keeps its image.
+	SuspendedPurges = 12
 )

@@ -422,7 +422,7 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_Shed:
 		refs, err = m.shed(k.Shed)
 	case *catalogv1.Change_SetLevel:
-		m.raiseLevel(k.SetLevel.GetLevel())
+		refs = m.raiseLevel(k.SetLevel.GetLevel())
 	default:
 		err = refuse(ErrUnknown, "%T", k)
 	}

@@ -12,13 +12,16 @@ import (
 
 // retained is a headquarters with one registry and a witness.
 type retained struct {
+	// commandLevel is the feature level of its commands, if that is above LifecycleLevel.
+	commandLevel uint32
+
 	*Machine
 	t   *testing.T
 	now time.Time
 }
 
 func newRetained(t *testing.T) *retained {
-	r := &retained{New(), t, time.Unix(1e9, 0)}
+	r := &retained{Machine: New(), t: t, now: time.Unix(1e9, 0)}
 	r.must(&catalogv1.Change{Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: "e1"}}})
 	r.members = []*catalogv1.Member{
 		{Site: "a", Incarnation: "1", RegistryType: "oci"}, {Site: "w", Incarnation: "1", RegistryType: "none"}}
@@ -26,8 +29,9 @@ func newRetained(t *testing.T) *retained {
 }
 
 func (r *retained) do(c *catalogv1.Change) error {
+	level := max(r.commandLevel, LifecycleLevel)
 	r.now = r.now.Add(time.Millisecond)
-	return r.Apply(&catalogv1.Command{Time: timestamppb.New(r.now), Level: LifecycleLevel, Changes: []*catalogv1.Change{c}})[0].Err
+	return r.Apply(&catalogv1.Command{Time: timestamppb.New(r.now), Level: level, Changes: []*catalogv1.Change{c}})[0].Err
 }
 
 func (r *retained) must(c *catalogv1.Change) {

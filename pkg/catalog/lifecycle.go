@@ -69,7 +69,10 @@ func validateLifecycle(where string, l *catalogv1.Lifecycle) *Refusal {
 	if len(l.GetPurged()) > maxPurgedDigests {
 		return refuse(ErrInvalid, "%s: %d purged digests, at most %d", where, len(l.Purged), maxPurgedDigests)
 	}
-	for _, d := range l.GetPurged() {
+	if len(l.GetPurgeSuspended()) > len(l.GetPurged()) {
+		return refuse(ErrInvalid, "%s: more suspended purges than purges", where)
+	}
+	for _, d := range slices.Concat(l.GetPurged(), l.GetPurgeSuspended()) {
 		if !ValidDigest(d) {
 			return refuse(ErrInvalid, "%s: purged digest %s", where, quote(d))
 		}

@@ -22,15 +22,17 @@ import (
 // The fields that feature.TypedReasons (level 6) added are never migrated. ObstacleOf and StepReason derive
 // them instead.
 
-// raiseLevel raises the group's feature level. From feature.TypedRollouts on, it also migrates the rollouts.
-func (m *Machine) raiseLevel(level uint32) {
+// raiseLevel raises the group's feature level. From feature.TypedRollouts on, it also migrates the rollouts. From
+// feature.SuspendedPurges on, it marks those purges, and returns their refs.
+func (m *Machine) raiseLevel(level uint32) (changed []Ref) {
 	if level <= m.groupLevel {
-		return
+		return nil
 	}
 	m.groupLevel = level
 	for _, r := range m.rollouts.Items() {
 		m.rollouts.Set(m.migrated(r))
 	}
+	return m.suspendEarlierPurges()
 }
 
 // migrated returns a copy of a rollout in the form that the group's level requires.

@@ -250,7 +250,8 @@ func decidingPredicate(records []*catalogv1.Record, excluded map[string]bool) fu
 	}
 }
 
-// addPurgedImages adds the purged images to deciding. A purge is suspended while another record has its image.
+// addPurgedImages adds the purged images to deciding. An older headquarters does not mark the purges that
+// another record suspends, so a site needs that record.
 func addPurgedImages(deciding map[string]bool, records []*catalogv1.Record) {
 	for _, rec := range records {
 		for _, d := range rec.GetLifecycle().GetPurged() {

@@ -17,7 +17,8 @@ import (
 // gets a second tombstone, under the ref of its pin (see PinRef), which such a push does not replace. For example, a
 // purge of app/web:1 writes app/web:1 and app/web:fanout-pin.<hex>.
 //
-// While another record of the repository has the image, the purge is suspended, and the sites keep the image.
+// While another record of the repository has the image, the purge is suspended, and the sites keep the image: see
+// purge_suspended.go.
 
 // purgeRetention is how long a purge stays in the catalog. Until then, sites also remove the image if a
 // restored backup brings it back.
@@ -31,14 +32,14 @@ func StillPurges(rec *catalogv1.Record, now time.Time) bool {
 	return IsPurge(rec) && now.Sub(rec.GetPublishedAt().AsTime()) < purgeRetention
 }
 
-// Purged reports whether an image must be removed from a repository: it was purged, and no other record has
-// it.
+// Purged reports whether an image must be removed from a repository: it was purged, and headquarters has not
+// suspended that. An older headquarters marks no purge as suspended, so no record here may have the image either.
 func (s *Snapshot) Purged(repository, digest string) bool { return s.isPurged(repository, digest) }
 
 func (s *state) isPurged(repository, digest string) bool {
 	pin, _ := s.get(PinRef(repository, digest))
 	hasImage := func(rec *catalogv1.Record) bool { return hasDigest(rec, digest) }
-	return Purges(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), hasImage)
+	return hasEffectivePurge(pin, digest) && !slices.ContainsFunc(s.recordsOf(repository), hasImage)
 }
 
 func (s *state) recordsOf(repository string) []*catalogv1.Record {
@@ -306,5 +307,6 @@ func clearPurge(rec *catalogv1.Record) {
 	if IsPurge(rec) {
 		rec.Lifecycle = proto.CloneOf(rec.Lifecycle)
 		rec.Lifecycle.Purged = nil
+		rec.Lifecycle.PurgeSuspended = nil
 	}
 }

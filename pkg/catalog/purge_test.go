@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -58,6 +60,58 @@ func TestPurge_WaitsForOtherRecords(t *testing.T) {
 	}
 	if r.push(latest, 2); !r.isPurged("app/web", numbered(1)) {
 		t.Error("the image stays without a record")
+	}
+}
+
+// lackingRecord returns the catalog of a group that has not got the record of a ref yet.
+func (r *retained) lackingRecord(ref Ref) *Snapshot {
+	below := New()
+	for rec := range r.Snapshot().Records() {
+		if RefOf(rec) != ref {
+			below.put(rec)
+		}
+	}
+	return below.Snapshot()
+}
+
+func TestPurge_OnlyHeadquartersDecides(t *testing.T) {
+	r := newRetained(t)
+	r.commandLevel = feature.SuspendedPurges
+	ref, latest := r.push(Ref{"app/web", "1"}, 1), r.push(Ref{"app/web", "latest"}, 1)
+	r.must(r.purgeOf(ref))
+	if r.lackingRecord(latest).Purged("app/web", numbered(1)) {
+		t.Error("a group takes the missing record for the end of the image")
+	}
+
+	pin := PinRef("app/web", numbered(1))
+	requested := r.record(pin)
+	r.push(latest, 2)
+	if !r.lackingRecord(latest).Purged("app/web", numbered(1)) {
+		t.Error("the purge does not take effect with the last record")
+	}
+
+	// A group follows revisions, and the time of a purge decides which pushes end it.
+	effective := r.record(pin)
+	if effective.Revision <= requested.Revision || !proto.Equal(effective.PublishedAt, requested.PublishedAt) {
+		t.Errorf("the purge was %v, and is %v", requested, effective)
+	}
+	if suspended := r.record(ref).Lifecycle.PurgeSuspended; len(suspended) > 0 {
+		t.Errorf("the purge of the tag still waits for %v", suspended)
+	}
+}
+
+func TestPurge_UpgradeMarksSuspendedPurges(t *testing.T) {
+	r := newRetained(t)
+	ref, latest := r.push(Ref{"app/web", "1"}, 1), r.push(Ref{"app/web", "latest"}, 1)
+	r.must(r.purgeOf(ref))
+	if r.Snapshot().Purged("app/web", numbered(1)) || len(r.record(ref).Lifecycle.PurgeSuspended) > 0 {
+		t.Fatalf("an older headquarters has stored %v", r.record(ref))
+	}
+
+	raise := &catalogv1.Change{Kind: &catalogv1.Change_SetLevel{SetLevel: &catalogv1.SetLevel{Level: feature.SuspendedPurges}}}
+	res := r.Apply(&catalogv1.Command{Level: r.groupLevel, Changes: []*catalogv1.Change{raise}})
+	if len(res[0].Refs) != 2 || r.lackingRecord(latest).Purged("app/web", numbered(1)) {
+		t.Errorf("the upgrade has changed %v, and left %v", res[0].Refs, r.record(ref))
 	}
 }
 

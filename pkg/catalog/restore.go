@@ -52,6 +52,7 @@ func (m *Machine) restoreCatalog(part *catalogv1.RestoreCatalog) ([]Ref, *Refusa
 
 	if part.End {
 		m.applyLastPart(part)
+		refs = append(refs, m.suspendEarlierPurges()...)
 	}
 	return refs, nil
 }

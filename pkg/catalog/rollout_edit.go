@@ -37,6 +37,8 @@ type edit struct {
 
 	// touched contains the refs whose records get a new revision even if nothing in them changes.
 	touched map[Ref]bool
+	// keepsAuthor are the refs whose records keep their publisher and their time in the new revision.
+	keepsAuthor []Ref
 	// lostDigests are the digests that lost when an operator decided a conflict. They go into the history of
 	// the ref that the command names.
 	lostDigests []string
@@ -131,9 +133,10 @@ func (e *edit) readRollout(id string) *catalogv1.Rollout {
 // records gets a revision of its own. named is the ref that the command names, or the zero Ref if it names none.
 // That ref gets the next revision, and the others follow in the order of refs.
 func (e *edit) commit(named Ref) (changed []Ref) {
-	// These two calls come first, since they may add records to the edit.
+	// These calls come first, since they may add records to the edit.
 	e.limitEnded()
 	rolledBackDigests := e.noteRollbacks()
+	e.decidePurges()
 
 	for _, ref := range e.refsInCommitOrder(named) {
 		if e.commitRecord(ref, ref == named, rolledBackDigests[ref]) {
@@ -177,8 +180,10 @@ func (e *edit) commitRecord(ref Ref, isNamed bool, rolledBackDigests []string) (
 	e.updateLifecycle(stored, rec, rolledBackDigests)
 
 	rec.Revision = e.machine.position.Revision + 1
-	rec.PublishedAt = e.machine.now()
-	rec.PublishedBy = e.publisher
+	if !slices.Contains(e.keepsAuthor, ref) {
+		rec.PublishedAt = e.machine.now()
+		rec.PublishedBy = e.publisher
+	}
 	rec.History = nextHistory(stored, rec, lostDigests)
 	rec.MaxFreeze = e.machine.maxFreeze(ref.Repository)
 	if len(rec.Releases) == 0 {

@@ -711,9 +711,14 @@ type Lifecycle struct {
 	Decisions []*Decision `protobuf:"bytes,30,rep,name=decisions,proto3" json:"decisions,omitempty"`
 	// withdrawn are the last images of the record that were rolled back after a restore of headquarters. In all other
 	// respects they are like decisions.
-	Withdrawn     []*Decision `protobuf:"bytes,31,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Withdrawn []*Decision `protobuf:"bytes,31,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	// purge_suspended are those of the purged images that must stay, since another record at headquarters has them.
+	// When the last such record gives an image up, headquarters removes the digest here, with a new revision. It is
+	// set from feature level 12 on. It is not signed, like promoted_at. Without it, a site still keeps each image
+	// that one of its own records has.
+	PurgeSuspended []string `protobuf:"bytes,40,rep,name=purge_suspended,json=purgeSuspended,proto3" json:"purge_suspended,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Lifecycle) Reset() {
@@ -812,6 +817,13 @@ func (x *Lifecycle) GetDecisions() []*Decision {
 func (x *Lifecycle) GetWithdrawn() []*Decision {
 	if x != nil {
 		return x.Withdrawn
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetPurgeSuspended() []string {
+	if x != nil {
+		return x.PurgeSuspended
 	}
 	return nil
 }
@@ -10799,7 +10811,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
-	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xc9\x04\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xf2\x04\n" +
 	"\tLifecycle\x129\n" +
 	"\n" +
 	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
@@ -10814,7 +10826,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"promotedAt\x12I\n" +
 	"\x13promoted_for_all_at\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x10promotedForAllAt\x129\n" +
 	"\tdecisions\x18\x1e \x03(\v2\x1b.fanout.catalog.v1.DecisionR\tdecisions\x129\n" +
-	"\twithdrawn\x18\x1f \x03(\v2\x1b.fanout.catalog.v1.DecisionR\twithdrawn\";\n" +
+	"\twithdrawn\x18\x1f \x03(\v2\x1b.fanout.catalog.v1.DecisionR\twithdrawn\x12'\n" +
+	"\x0fpurge_suspended\x18( \x03(\tR\x0epurgeSuspended\";\n" +
 	"\x05Index\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
 	"\bchildren\x18\x02 \x03(\tR\bchildren\"d\n" +

@@ -122,8 +122,13 @@ func (p *Purger) HasRemoved(repo, digest string) (bool, error) {
 	return rm.note.Removed || rm.note.Returned, err
 }
 
-// isKept reports whether a record currently needs the image.
+// isKept reports whether a record currently needs the image. Headquarters says so in the record of the purge, unless
+// its agents are older.
 func (rm *removal) isKept() bool {
+	if slices.Contains(rm.rec.GetLifecycle().GetPurgeSuspended(), rm.digest) {
+		return true
+	}
+
 	for rec := range rm.Node.Catalog().Repository(rm.repo) {
 		if desired.HasContent(rec, rm.digest) {
 			return true
