@@ -207,6 +207,26 @@ func TestFreeze_OneMemberWasBehind(t *testing.T) {
 	})
 }
 
+// TestFreeze_OneMemberMissedADeletion: a member that has deleted a tag does not get the image of one that had not.
+func TestFreeze_OneMemberMissedADeletion(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
+			spec{name: "gd-b", group: "hq/gd", fake: true}, spec{name: "gd-w", group: "hq/gd", extra: witness})
+		hq, current, behind := all["hq-a"], all["gd-a"], all["gd-b"]
+		pushAndWait(hq, "app/web:main", current, behind)
+		behind.setReadOnly(true)
+		_, err := hq.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "app/web:main"})
+		must(t, err)
+		time.Sleep(time.Minute)
+		hq.freezeGroup("hq/gd", time.Hour)
+		time.Sleep(time.Minute)
+
+		current.destroy()
+		current.start()
+		current.requireSettledTags("app/web", "")
+	})
+}
+
 // TestFreeze_ImageIsLost: a new machine serves nothing instead of the newer image, and says why.
 func TestFreeze_ImageIsLost(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

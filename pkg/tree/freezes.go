@@ -236,7 +236,16 @@ func (l *leadership) unexpectedTag(
 		//
 		// Store the newest image even if it is the expected one. Otherwise the older image would be stored later,
 		// when the site with the newest image loses the tag and stops reporting it.
-		served := append(l.servedImages(snap, rec, group), digest)
+		served := l.servedImages(snap, rec, group)
+
+		// A deletion can't be stored. A site that is not known to have an image may have applied it, and would go back.
+		isWitness := func(site *catalogv1.GroupSite) bool { return site.GetRegistryType() == health.Witness }
+		withRegistry := slices.DeleteFunc(slices.Clone(frozenGroup.GetSites()), isWitness)
+		if expected == "" && len(served) < len(withRegistry) {
+			return nil
+		}
+
+		served = append(served, digest)
 		// The search always succeeds, because digest is in both lists.
 		newest := slices.IndexFunc(images, func(d string) bool { return slices.Contains(served, d) })
 		digest = images[newest]
