@@ -3,8 +3,6 @@ package tree
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -128,8 +126,9 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	relation, commonRevision := relateEpochs(snap, welcome)
 	// The records of a rival are returned only while the parent's restore is not finished.
 	if relation == ancestorEpoch || (relation == rivalEpoch && welcome.GetRecovering()) {
-		records := lostRecords(snap, commonRevision, welcome)
-		requests = append(requests, n.splitIntoRemindRequests(records)...)
+		for _, batch := range lost.InOrder(lostRecords(snap, commonRevision, welcome)) {
+			requests = append(requests, n.splitIntoRemindRequests(batch)...)
+		}
 	}
 
 	if welcome.GetRecovering() {
@@ -212,7 +211,7 @@ func (n *Node) splitIntoRemindRequests(records []*catalogv1.Record) (requests []
 }
 
 // lostRecords returns the records that this group sends to the parent with Remind. commonRevision is the last
-// revision that the two have in common. The result has, in this order:
+// revision that the two have in common. The result has:
 //  1. The purges after commonRevision.
 //  2. The other records after commonRevision, or only those of them that may prove a purge.
 //  3. Older records that name groups, if an unfinished restore started from an adopted catalog.
@@ -264,8 +263,7 @@ func isRestoringAdoptedCatalog(welcome *treev1.Welcome) bool {
 	return ancestors[len(ancestors)-1].GetAdopted()
 }
 
-// purgesAfter returns the purges after a revision, with those of pins first. hasPurge has the repositories with
-// a purge at any revision.
+// purgesAfter returns the purges after a revision. hasPurge has the repositories with a purge at any revision.
 func purgesAfter(snap *catalog.Snapshot, revision uint64) (purges []*catalogv1.Record, hasPurge map[string]bool) {
 	hasPurge = map[string]bool{}
 	// Marked skips the ordinary records, which can't be purges.
@@ -278,12 +276,6 @@ func purgesAfter(snap *catalog.Snapshot, revision uint64) (purges []*catalogv1.R
 			purges = append(purges, rec)
 		}
 	}
-
-	// Pins come first, because they prove the purge of an image that a tag still has in the backup.
-	// PinnedDigest is empty for any other tag, so a descending order puts those last.
-	slices.SortStableFunc(purges, func(x, y *catalogv1.Record) int {
-		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
-	})
 	return purges, hasPurge
 }
 
@@ -440,8 +432,24 @@ func (r *remindCall) takeLateRecords(ctx context.Context, verified []*catalogv1.
 	defer r.leader.restoreLock.Unlock()
 
 	snap := n.Catalog()
-	takenBack := r.leader.answersFor(snap).decideLate(snap, r.req.GetGroup(), verified, n.cfg.Group, n.expectedGroups(snap))
+	takenBack := r.leader.answersFor(snap).decideLate(snap, r.req.GetGroup(), verified, r.knownTree(snap))
 	return r.leader.takeBack(ctx, leaderActor, takeBackChanges(takenBack))
+}
+
+// knownTree returns what headquarters knows about its groups when a child answers late.
+func (r *remindCall) knownTree(snap *catalog.Snapshot) lost.Tree {
+	n := r.leader.node
+	tree := lost.Tree{Headquarters: n.cfg.Group, Groups: n.expectedGroups(snap)}
+
+	// A child that has given its answer to an earlier leader has followed since, and reports the new epoch.
+	healthView := n.Health()
+	for _, child := range r.leader.answersFor(snap).missingGroups(tree.Groups, n.cfg.Group) {
+		hasFollowed := healthView.Group(child).GetPosition().GetEpoch() == snap.Position().GetEpoch()
+		if child != r.req.GetGroup() && !hasFollowed {
+			tree.Absent = append(tree.Absent, child)
+		}
+	}
+	return tree
 }
 
 // holdRepositories makes pushes wait in the repositories whose policy may have been lost in the restore.

@@ -109,7 +109,7 @@ func (a *recoveryAnswers) add(snap *catalog.Snapshot, req *treev1.RemindRequest,
 
 // decideLate returns the changes for a part of a child's answer that arrives after the end of the restore.
 func (a *recoveryAnswers) decideLate(
-	snap *catalog.Snapshot, child string, verified []*catalogv1.Record, headquarters string, groups []*catalogv1.Group,
+	snap *catalog.Snapshot, child string, verified []*catalogv1.Record, tree lost.Tree,
 ) []*catalogv1.TakeBack {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -118,7 +118,7 @@ func (a *recoveryAnswers) decideLate(
 	for _, rec := range verified {
 		a.records.Add(recovery.HistoryOf(snap), child, rec)
 	}
-	return a.records.DecideLate(snap, headquarters, groups)
+	return a.records.DecideLate(snap, tree)
 }
 
 // missingGroups returns the paths of the groups that are directly below headquarters and have not sent their
@@ -197,7 +197,8 @@ func (a *recoveryAnswers) planFinish(
 	defer a.mu.Unlock()
 
 	a.reportAnswers(report)
-	takenBack, undecided := a.records.Decide(snap, headquarters, groups)
+	tree := lost.Tree{Headquarters: headquarters, Groups: groups, Absent: report.Missing}
+	takenBack, undecided := a.records.Decide(snap, tree)
 	changes := takeBackChanges(takenBack)
 	reportRefs(report, takenBack, undecided)
 	report.LostBudgets = a.lostBudgets(snap)
@@ -460,14 +461,19 @@ func takeBackChanges(taken []*catalogv1.TakeBack) (changes []*catalogv1.Change) 
 }
 
 // takeBack commits changes that the backup lacked, in batches. If the catalog refuses a change, that is only
-// logged, because the sites then keep their tags.
+// logged, because the sites then keep their tags. But if the record of a late answer has changed since the decision, it
+// returns errAttachAgain, so that the child repeats its answer.
 func (l *leadership) takeBack(ctx context.Context, actor string, changes []*catalogv1.Change) error {
 	for batch := range slices.Chunk(changes, takeBackBatch) {
 		results, err := l.propose(ctx, actor, batch)
 		if err != nil {
 			return err
 		}
+
 		for _, r := range results {
+			if errors.Is(r.Err, catalog.ErrConflict) {
+				return errAttachAgain
+			}
 			if r.Err != nil {
 				l.node.log.Warn("a change since the backup is not taken back", "error", r.Err)
 			}

@@ -90,10 +90,7 @@ func (r Records) Add(history recovery.History, child string, rec *catalogv1.Reco
 }
 
 // Decide returns the changes that take records back, oldest first, and the refs for which a person must choose an image.
-// groups are those below headquarters whose tags count.
-func (r Records) Decide(
-	snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group,
-) (changes []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
+func (r Records) Decide(snap *catalog.Snapshot, tree Tree) (changes []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
 	history := recovery.HistoryOf(snap)
 	for _, ref := range slices.SortedFunc(maps.Keys(r.byRef), catalog.Ref.Compare) {
 		n := r.byRef[ref]
@@ -102,9 +99,9 @@ func (r Records) Decide(
 			continue
 		}
 		var change *catalogv1.TakeBack
-		switch shown, complete := n.shown(restored, groups); {
+		switch shown, complete := n.shown(restored, n.subscribers(tree)); {
 		case len(shown) == 1 && complete:
-			change = n.takeBack(history, shown[0].GetDigest(), n.pushedTo(restored, groups, headquarters))
+			change = n.takeBack(history, shown[0].GetDigest(), n.pushedTo(restored, tree.Groups, tree.Headquarters))
 			rollout := recovery.LastRollout(restored).GetRollout()
 			change.KeepRollouts = snap.Rollout(rollout) != nil && hasSameRollout(restored, n.record) && !differs(restored, shown)
 		case !differs(restored, shown) && hasSameRollout(restored, n.record):
@@ -114,9 +111,9 @@ func (r Records) Decide(
 			change = n.addReached(snap)
 		case n.canBeUndecided(snap):
 			if !complete {
-				shown = append(shown, r.keptFromPurges(snap, n)...)
+				shown = append(shown, r.earlierImages(snap, n)...)
 			}
-			change = n.keepUndecided(n.candidates(nil, shown), lastPush(n.record, headquarters))
+			change = n.keepUndecided(n.candidates(nil, shown), lastPush(n.record, tree.Headquarters))
 		default:
 			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown})
 		}
@@ -153,15 +150,21 @@ func (r Records) bringsPurged(snap *catalog.Snapshot, n *newest, change *catalog
 	return slices.ContainsFunc(catalog.Content(change.Record), missesPurge)
 }
 
-// keptFromPurges returns the images that a record has kept from their purges, without groups. A group that has not answered
-// may still show one of them. If the record lost it, the purge would take that group's tag before a person has chosen another image.
-func (r Records) keptFromPurges(snap *catalog.Snapshot, n *newest) (images []*treev1.ShownImage) {
-	for _, image := range catalog.Content(n.record) {
-		digest := image.Descriptor.GetDigest()
+// earlierImages returns the images that a record has, or had, for some groups below headquarters. The result names no
+// groups. One that has not answered may still show such an image. If the record lost it, a purge that waits for the record would
+// take that group's tag before a person has chosen another image.
+func (r Records) earlierImages(snap *catalog.Snapshot, n *newest) (images []*treev1.ShownImage) {
+	digests := []string{catalog.TagDigest(n.record)}
+	for _, release := range n.record.GetReleases() {
+		if release.GetRollout() != "" {
+			digests = append(digests, release.GetTarget().GetDigest())
+		}
+	}
 
-		// The purge may still wait for the restored record, which is about to be replaced.
-		pin, _ := snap.Get(catalog.PinRef(n.record.GetRepository(), digest))
-		if catalog.Purges(pin, digest) && !r.missesPurge(snap, n, digest) {
+	// The base of the restored record stays anyway.
+	restored, _ := snap.Get(catalog.RefOf(n.record))
+	for _, digest := range digests {
+		if digest != "" && digest != catalog.TagDigest(restored) && !r.missesPurge(snap, n, digest) {
 			images = append(images, &treev1.ShownImage{Digest: digest})
 		}
 	}
@@ -231,9 +234,6 @@ func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (i
 	}
 	byDigest, complete := map[string][]string{}, true
 	for _, g := range groups {
-		if !catalog.MatchScope(g.GetDemand(), n.record.GetRepository()) {
-			continue
-		}
 		digest, known := n.shownBy(restored, g.GetPath())
 		if known {
 			byDigest[digest] = append(byDigest[digest], g.GetPath())

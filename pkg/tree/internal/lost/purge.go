@@ -2,11 +2,40 @@ package lost
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
+
+// InOrder returns a child's lost records in the order in which it sends them. No call may have records of both batches.
+//
+// The first batch begins with the purges that have taken effect, so that no image returns with the other records. The
+// second has the suspended purges. They would take effect if they arrived before the records that keep their images.
+func InOrder(records []*catalogv1.Record) [2][]*catalogv1.Record {
+	var effective, others, suspended []*catalogv1.Record
+	for _, rec := range records {
+		switch {
+		case len(rec.GetLifecycle().GetPurgeSuspended()) > 0:
+			suspended = append(suspended, rec)
+		case catalog.IsPurge(rec):
+			effective = append(effective, rec)
+		default:
+			others = append(others, rec)
+		}
+	}
+	return [2][]*catalogv1.Record{append(pinsFirst(effective), others...), pinsFirst(suspended)}
+}
+
+// pinsFirst sorts purges. Those of pins prove the purge of an image that a tag still has in the backup.
+func pinsFirst(purges []*catalogv1.Record) []*catalogv1.Record {
+	// PinnedDigest is empty for any other tag, so a descending order puts those last.
+	slices.SortStableFunc(purges, func(x, y *catalogv1.Record) int {
+		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
+	})
+	return purges
+}
 
 // Purge returns the change that repeats a lost purge, and the author of the purge. rec is a verified
 // record from a child, and snap is the restored catalog. The result is nil if rec proves no purge, and if snap has

@@ -15,6 +15,7 @@ func TestRestore_Cases(t *testing.T) {
 		name, commands             string
 		backup, north, city, south int
 		early, late                []string
+		newSubscriber              string
 	}{
 		{
 			name:     "a late tag keeps a purged image",
@@ -61,6 +62,21 @@ func TestRestore_Cases(t *testing.T) {
 			commands: "push next A, delete next, push next D, promote next B hq/south, advance next, purge-image - D",
 			backup:   2, north: 3, city: 3, south: 6, late: []string{south, north},
 		},
+		{
+			name:     "an absent province has subscribed after the backup, and only the canary has the image",
+			commands: "promote live A hq/south, advance live",
+			backup:   0, north: 0, city: 0, south: 2, early: []string{south}, late: []string{north}, newSubscriber: north,
+		},
+		{
+			name:     "a purge waits for a tag that comes in a later call",
+			commands: "push live A, push next A, purge next",
+			backup:   0, north: 0, city: 0, south: 3, early: []string{north}, late: []string{south},
+		},
+		{
+			name:     "one tag of an answer suspends the purge of another",
+			commands: "push next D, purge next, push next C, push live D",
+			backup:   2, north: 1, city: 0, south: 4, late: []string{south, north},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)
@@ -73,16 +89,19 @@ func TestRestore_Cases(t *testing.T) {
 				history = append(history, m.Snapshot())
 			}
 
-			l := &loss{
-				t:        t,
-				history:  history,
-				backup:   c.backup,
-				reached:  map[string]int{north: c.north, "hq/north/city": c.city, south: c.south},
-				early:    c.early,
-				late:     c.late,
-				partSize: 1,
+			for _, partSize := range []int{1, 100} {
+				l := &loss{
+					t:             t,
+					history:       history,
+					backup:        c.backup,
+					reached:       map[string]int{north: c.north, "hq/north/city": c.city, south: c.south},
+					early:         c.early,
+					late:          c.late,
+					partSize:      partSize,
+					newSubscriber: c.newSubscriber,
+				}
+				l.restore(m.now)
 			}
-			l.restore(m.now)
 		})
 	}
 }

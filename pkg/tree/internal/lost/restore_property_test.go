@@ -1,6 +1,7 @@
 package lost
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -42,6 +43,9 @@ type loss struct {
 	early, late []string
 	// partSize is the number of records in one call.
 	partSize int
+	// newSubscriber is a province that has subscribed after the backup, or "". hasReported are those whose demand is current.
+	newSubscriber string
+	hasReported   []string
 
 	restored *machine
 	// serves has the digest of each tag at each group.
@@ -64,6 +68,7 @@ func drawLoss(t *rapid.T, history []*catalog.Snapshot) *loss {
 	inTime := rapid.IntRange(0, len(order)).Draw(t, "answers in time")
 	l.early, l.late = order[:inTime], order[inTime:]
 	l.partSize = rapid.SampledFrom([]int{100, 1}).Draw(t, "records in one call")
+	l.newSubscriber = rapid.SampledFrom(append([]string{"", ""}, provinces...)).Draw(t, "new subscriber")
 	return l
 }
 
@@ -90,29 +95,28 @@ func (l *loss) restore(lostAt time.Time) {
 		}
 	}
 	l.load(lostAt)
+	l.hasReported = slices.Clone(l.early)
 
 	returned := NewRecords()
 	for _, province := range l.early {
-		for _, rec := range l.answerOf(province) {
+		for _, rec := range slices.Concat(l.answerOf(province)...) {
 			l.receive(returned, province, rec)
 		}
 	}
-	changes, _ := returned.Decide(l.restored.Snapshot(), headquarters, knownGroups())
+	changes, _ := returned.Decide(l.restored.Snapshot(), l.knownTree(l.early))
 	l.takeBack(changes)
 	l.finish()
 
 	following := slices.Clone(l.early)
 	l.follow(following)
 	for _, province := range l.late {
-		for part := range slices.Chunk(l.answerOf(province), l.partSize) {
-			returned.Clear()
-			for _, rec := range part {
-				l.receive(returned, province, rec)
-			}
-			l.takeBack(returned.DecideLate(l.restored.Snapshot(), headquarters, knownGroups()))
+		heard := append(slices.Clone(following), province)
+		for l.answerLate(returned, province, heard) {
+			l.t.Logf("%s attaches again", province)
 		}
 
-		following = append(following, province)
+		following = heard
+		l.hasReported = append(l.hasReported, province)
 		l.follow(following)
 	}
 
@@ -120,12 +124,38 @@ func (l *loss) restore(lostAt time.Time) {
 	l.checkPurges()
 }
 
-func knownGroups() (known []*catalogv1.Group) {
-	everything := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
-	for _, path := range groups {
-		known = append(known, &catalogv1.Group{Path: path, Demand: everything})
+// answerLate sends the answer of a province after the end of the restore. It reports whether the province must repeat it.
+func (l *loss) answerLate(returned Records, province string, heard []string) (isRepeated bool) {
+	for _, part := range l.answerOf(province) {
+		returned.Clear()
+		for _, rec := range part {
+			l.receive(returned, province, rec)
+		}
+
+		hasConflict := l.takeBack(returned.DecideLate(l.restored.Snapshot(), l.knownTree(heard)))
+		l.checkKeptImages(province)
+		if hasConflict {
+			return true
+		}
 	}
-	return known
+	return false
+}
+
+// knownTree returns the tree as the restored headquarters knows it when some provinces have been heard.
+func (l *loss) knownTree(heard []string) Tree {
+	everything := &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
+	tree := Tree{Headquarters: headquarters}
+	for _, path := range groups {
+		g := &catalogv1.Group{Path: path, Demand: everything}
+		isOutdated := l.newSubscriber != "" && !slices.Contains(l.hasReported, l.newSubscriber)
+		if isOutdated && grouppath.Within(path, l.newSubscriber) {
+			g.Demand = nil
+		}
+		tree.Groups = append(tree.Groups, g)
+	}
+
+	tree.Absent = slices.DeleteFunc(slices.Clone(provinces), func(p string) bool { return slices.Contains(heard, p) })
+	return tree
 }
 
 // load restores the backup on a new machine.
@@ -145,42 +175,43 @@ func (l *loss) load(lostAt time.Time) {
 	}}})
 }
 
-// answerOf returns the lost records of a province, in the order in which it sends them.
-func (l *loss) answerOf(province string) []*catalogv1.Record {
-	var purgedPins, purgedTags, others []*catalogv1.Record
+// answerOf returns the lost records of a province, in the calls in which it sends them.
+func (l *loss) answerOf(province string) (calls [][]*catalogv1.Record) {
+	var records []*catalogv1.Record
 	for rec := range l.history[l.reached[province]].Since(l.history[l.backup].Position().GetRevision()) {
-		signed := catalog.WithSignature(catalog.Within(rec, province), &catalogv1.Signature{Epoch: oldEpoch})
-		switch {
-		case !catalog.IsPurge(rec):
-			others = append(others, signed)
-		case catalog.IsPin(rec):
-			purgedPins = append(purgedPins, signed)
-		default:
-			purgedTags = append(purgedTags, signed)
-		}
+		records = append(records, catalog.WithSignature(catalog.Within(rec, province), &catalogv1.Signature{Epoch: oldEpoch}))
 	}
-	return slices.Concat(purgedPins, purgedTags, others)
+
+	for _, batch := range InOrder(records) {
+		calls = slices.AppendSeq(calls, slices.Chunk(batch, l.partSize))
+	}
+	return calls
 }
 
 // receive repeats the purge that a record proves, and collects the record.
 func (l *loss) receive(returned Records, province string, rec *catalogv1.Record) {
 	if purge, _ := Purge(l.restored.Snapshot(), rec); purge != nil {
-		l.propose(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: purge}})
+		_ = l.propose(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: purge}})
 	}
 	returned.Add(recovery.HistoryOf(l.restored.Snapshot()), province, rec)
 }
 
-func (l *loss) takeBack(changes []*catalogv1.TakeBack) {
+// takeBack reports whether a change was refused, since its record had changed after the decision.
+func (l *loss) takeBack(changes []*catalogv1.TakeBack) (hasConflict bool) {
 	for _, change := range changes {
-		l.propose(&catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: change}})
+		err := l.propose(&catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: change}})
+		hasConflict = hasConflict || errors.Is(err, catalog.ErrConflict)
 	}
+	return hasConflict
 }
 
-// propose applies a change. The leader only logs a refusal, so the checks must find its effects.
-func (l *loss) propose(change *catalogv1.Change) {
-	if err := l.restored.apply(change); err != nil {
+// propose applies a change. The leader only logs most refusals, so the checks must find their effects.
+func (l *loss) propose(change *catalogv1.Change) error {
+	err := l.restored.apply(change)
+	if err != nil {
 		l.t.Logf("refused: %v", err)
 	}
+	return err
 }
 
 func (l *loss) finish() {
@@ -274,6 +305,34 @@ func (l *loss) checkTags() {
 				l.t.Fatalf("%s gets %s as %s, but state %d has survived, which gives it %s",
 					group, tag, nameOf(got), state, nameOf(l.given(state, group, tag)))
 			}
+
+			// A promotion keeps a tag from subscribe.keep.
+			survivor := recordOf(l.history[state], tag)
+			isCurrent := got != "" && got == catalog.ShownBy(survivor, group) && got == l.given(l.newest(), group, tag)
+			wasReached := slices.Contains(recovery.LastRollout(survivor).GetGroups(), group)
+			if isCurrent && wasReached && rec.GetLifecycle().GetPromotedAt() == nil {
+				l.t.Fatalf("%s has lost the promotion of %s, although state %d has survived", group, tag, state)
+			}
+		}
+	}
+}
+
+// checkKeptImages checks that no part of a late answer lets a purge take effect that never did. The sites of the other
+// provinces would remove the image at once.
+func (l *loss) checkKeptImages(province string) {
+	for _, image := range images {
+		digest := digestOf(image)
+		wasPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, digest) }
+		isServed := false
+		for key := range l.serves {
+			staysThere := l.given(l.reached[province], key.group, key.tag) == digest && l.given(l.newest(), key.group, key.tag) == digest
+			if staysThere && grouppath.Within(key.group, province) {
+				isServed = true
+			}
+		}
+
+		if isServed && wasPurged(l.restored.Snapshot()) && !slices.ContainsFunc(l.history, wasPurged) {
+			l.t.Fatalf("%s is purged during the answer of %s, which serves it", image, province)
 		}
 	}
 }

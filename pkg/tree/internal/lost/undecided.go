@@ -117,7 +117,7 @@ func lastPush(rec *catalogv1.Record, headquarters string) (push []*catalogv1.Rel
 }
 
 // DecideLate returns the changes for the records that one child has returned after the end of the restore.
-func (r Records) DecideLate(snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group) []*catalogv1.TakeBack {
+func (r Records) DecideLate(snap *catalog.Snapshot, tree Tree) []*catalogv1.TakeBack {
 	unknown := Records{byRef: map[catalog.Ref]*newest{}, reached: r.reached}
 	var changes []*catalogv1.TakeBack
 	for _, ref := range slices.SortedFunc(maps.Keys(r.byRef), catalog.Ref.Compare) {
@@ -127,26 +127,23 @@ func (r Records) DecideLate(snap *catalog.Snapshot, headquarters string, groups 
 			unknown.byRef[ref] = n
 			continue
 		}
-		change := n.answerLate(snap, current, headquarters, groups, r.keptFromPurges(snap, n))
+		change := n.answerLate(snap, current, tree, r.earlierImages(snap, n))
 		if change != nil && !r.bringsPurged(snap, n, change) {
 			change.Expect = current.GetRevision()
 			changes = append(changes, change)
 		}
 	}
-	added, _ := unknown.Decide(snap, headquarters, groups)
+	added, _ := unknown.Decide(snap, tree)
 	return append(added, changes...)
 }
 
 // answerLate adds the child's groups to the candidates of a tag, and settles it if all groups then agree. It moves no other
-// group. Such a group may show the backup's image because of a later rollback, and no longer knows that. kept is the result of
-// keptFromPurges.
+// group. Such a group may show the backup's image because of a later rollback, and no longer knows that. earlier is the result of
+// earlierImages.
 func (n *newest) answerLate(
-	snap *catalog.Snapshot, current *catalogv1.Record, headquarters string, groups []*catalogv1.Group,
-	kept []*treev1.ShownImage,
+	snap *catalog.Snapshot, current *catalogv1.Record, tree Tree, earlier []*treev1.ShownImage,
 ) *catalogv1.TakeBack {
-	groups = slices.DeleteFunc(slices.Clone(groups), func(g *catalogv1.Group) bool {
-		return !catalog.MatchScope(g.GetDemand(), current.GetRepository())
-	})
+	groups := n.subscribers(tree)
 	if catalog.IsPin(current) {
 		return n.widenPin(recovery.HistoryOf(snap), current, groups)
 	}
@@ -162,7 +159,7 @@ func (n *newest) answerLate(
 		return nil
 	}
 	history := recovery.HistoryOf(snap)
-	candidates, push := n.candidates(candidatesOf(current), slices.Concat(shown, kept)), lastPush(current, headquarters)
+	candidates, push := n.candidates(candidatesOf(current), slices.Concat(shown, earlier)), lastPush(current, tree.Headquarters)
 	if isDecidedAnew(history, current) { // a conflict
 		return n.keepUndecided(candidates, push)
 	}
@@ -172,7 +169,7 @@ func (n *newest) answerLate(
 			continue
 		}
 		digest := l.GetTarget().GetDigest()
-		change := n.takeBack(history, digest, []string{headquarters})
+		change := n.takeBack(history, digest, []string{tree.Headquarters})
 		if len(push) > 0 && push[0].GetTarget().GetDigest() != digest {
 			change.Record.Releases = push
 		}
