@@ -68,7 +68,7 @@ func (t *site) checkMoveOf(f *ref, digest string) {
 		return
 	}
 	defer delete(f.pushedOver, t)
-	knowsExpiry := f.expired[g] && !s.restored && t.knowsRevision(f.record.GetRevision())
+	knowsExpiry := f.expired[g] && !f.restored && t.knowsRevision(f.record.GetRevision())
 	steps := slices.Index(f.values[g][f.reached[t]:], digest)
 	switch {
 	case digest == "" && s.excused(purgeUnderWay, t.mayPurge(s.images[t.lastMove(f)])):
@@ -329,9 +329,10 @@ func (s *sim) checkClaim(at *site, f *ref, claim *adminv1.SiteRef, isSettled boo
 	}
 	// A report is old news, so the tag may have moved on, or a fault may have removed it.
 	once := digest == "" || slices.Contains(f.shown[t], digest)
-	hasMovedSince := claim.GetOffline() && t.moved.After(claim.GetLastSeen().AsTime())
+	lastSeen := claim.GetLastSeen().AsTime()
+	isNewMachine := claim.GetOffline() && t.moved.After(lastSeen) && t.forgotSince(lastSeen)
 	isExcused := !t.mustShow(f) || s.excused(reportOverlaps, !isSettled) ||
-		s.excused(lossUnnoticed, t.mayNotHaveNoticedLoss(f)) || s.excused(newMachineAhead, hasMovedSince && t.forgot && t.knows(isFrozen))
+		s.excused(lossUnnoticed, t.mayNotHaveNoticedLoss(f)) || s.excused(newMachineAhead, isNewMachine && t.knows(isFrozen))
 	if !once || !isExcused {
 		s.violated("explained: %s reports %s as delivered, but the registry shows %s: %v",
 			at.name, f.name, short(t.shows(f)), claim)

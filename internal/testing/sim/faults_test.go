@@ -19,7 +19,7 @@ import (
 
 // outage draws how long a fault lasts. The limits lie around the timeouts of raft, of calls and of links.
 func outage(r *rand.Rand) time.Duration {
-	return between(r, 0, pick(r, 2*time.Second, 15*time.Second, 15*time.Second, 90*time.Second))
+	return between(r, 0, pick(r, 2*time.Second, 15*time.Second, 15*time.Second, longestOutage))
 }
 
 // fault returns an action that breaks something at a group, waits, and heals it.
@@ -323,7 +323,9 @@ func (t *site) forget(path string) {
 	for _, child := range t.group.children {
 		child.unknown = child.unknown || len(t.group.sites) == 1 && path != metaDB
 	}
-	t.forgot = t.forgot || path != raftDB
+	if path != raftDB {
+		t.forgot = time.Now()
+	}
 	if t.registry != nil && path != raftDB {
 		t.tagsAtLoss = t.registry.Tags()
 	}
@@ -336,6 +338,15 @@ func (t *site) forget(path string) {
 			f.reached[t] = 0
 		}
 	}
+}
+
+// longestOutage is the longest time for which a fault is drawn.
+const longestOutage = 90 * time.Second
+
+// forgotSince reports whether the site's agent has lost its data after a time, or had not recovered from that by then.
+// s.mu is held.
+func (t *site) forgotSince(since time.Time) bool {
+	return t.forgot.Add(longestOutage + aftermath).After(since)
 }
 
 // voterID returns the ID under which the site has a vote in its group.

@@ -195,7 +195,9 @@ func (t *site) checkFrozen(f *ref, index int) {
 		return
 	}
 	wasMissing := f.lost[t] || t.lastMove(f) == ""
-	hasForgotten := slices.ContainsFunc(t.registryUsers(), func(user *site) bool { return user.forgot })
+	hasForgotten := slices.ContainsFunc(t.registryUsers(), func(user *site) bool {
+		return slices.ContainsFunc(g.frozenBy(), func(frozen *group) bool { return user.forgotSince(frozen.frozenFrom) })
+	})
 	if !s.excused(newMachineAhead, wasMissing && hasForgotten) {
 		s.violated("frozen: %s has moved %s from %s to %s, although it knows of a freeze", t.name, f, short(t.lastMove(f)), short(digest))
 	}

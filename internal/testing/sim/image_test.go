@@ -46,7 +46,6 @@ type image struct {
 	// purgeChanged and purgeRevision say when purged has last changed.
 	purgeChanged  time.Time
 	purgeRevision uint64
-	purgeUnheard  bool // no province had the purge when headquarters was lost
 }
 
 func (img *image) String() string { return img.repo + "@" + short(img.top.Digest) }

@@ -91,9 +91,6 @@ func (s *sim) isLive(f *ref, g *group) bool {
 
 // mayBeLive reports whether a tag has been promoted, and has not certainly been replaced. s.mu is held.
 func (s *sim) mayBeLive(f *ref, g *group) bool {
-	if len(f.chosen) > 0 { // after a restore, the admin decides a tag by a promotion
-		return true
-	}
 	if len(f.rollouts) != 1 || !f.isVersion() {
 		return len(f.rollouts) > 0
 	}
@@ -111,7 +108,7 @@ func (f *ref) isReleasedVersion(g *group) bool {
 
 // versionsAfter returns the other versions of a repository that may have been promoted after one. s.mu is held.
 func (s *sim) versionsAfter(f *ref) []*ref {
-	isLater := func(x *rollout) bool { return x.state != nil && !x.started.Before(f.rollouts[0].ordered) }
+	isLater := func(x *rollout) bool { return !x.started.IsZero() && !x.started.Before(f.rollouts[0].ordered) }
 	return filter(s.allRefs(), func(other *ref) bool {
 		return other != f && other.repo == f.repo && other.isVersion() && slices.ContainsFunc(other.rollouts, isLater)
 	})

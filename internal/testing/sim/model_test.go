@@ -1,11 +1,14 @@
 package sim
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 )
 
 const pinPrefix = "fanout-pin."
@@ -29,23 +32,26 @@ type ref struct {
 	// record is the last revision in headquarters' catalog, or nil.
 	record *catalogv1.Record
 	// values has for each group the digests that it may show, in their order. It must end with the last one. An
-	// empty digest means no tag, and is the first value. times has the start of each value.
-	values  map[*group][]string
-	times   map[*group][]time.Time
-	expired map[*group]bool
+	// empty digest means no tag, and is the first value. times and revisions have the start of each value.
+	values    map[*group][]string
+	times     map[*group][]time.Time
+	revisions map[*group][]uint64
+	expired   map[*group]bool
 	// undoable is the image that an undo must bring back, if any.
 	undoable string
 	// liveFrom is the revision from which the tag is a promoted channel or version; 0 if it is none.
 	liveFrom uint64
-	// restored is set from the loss of headquarters until the next order, since the model does not know its new revision.
+	// restored is set from the loss of headquarters until the next order, or the end of the recovery. Answers may change its
+	// record meanwhile.
 	restored bool
-	// onlyAtHeadquarters is set if headquarters was lost while no other group got the tag. Only the backup knows it then.
+	// onlyAtHeadquarters is set if headquarters was lost while no other group got the tag. Only the backup knows it
+	// then. It ends with the next order.
 	onlyAtHeadquarters bool
 	// survives has the index of the value that each group's province knew then. knownBy are the provinces with the last record.
 	survives map[*group]int
 	knownBy  []*group
-	// chosen are the digests that the admin's last command since then may give the groups.
-	chosen []string
+	// ownChoices are the images that a restored record may give to headquarters, until somebody has chosen one.
+	ownChoices []string
 
 	// reached is the index of the earliest value that each site may still show.
 	reached map[*site]int
@@ -76,13 +82,15 @@ func (s *sim) refLocked(name string) *ref {
 	}
 	f := &ref{
 		name: name, pushing: map[siteRegistry]string{},
-		values: map[*group][]string{}, times: map[*group][]time.Time{}, expired: map[*group]bool{},
+		values: map[*group][]string{}, times: map[*group][]time.Time{}, revisions: map[*group][]uint64{},
+		expired: map[*group]bool{},
 		reached: map[*site]int{}, pushedOver: map[*site]int{}, shown: map[*site][]string{}, lost: map[*site]bool{},
 		lapsed: map[*site]string{}, countsUntil: map[*site]time.Time{}, stray: map[*site]string{},
 	}
 	f.repo, f.tag, _ = strings.Cut(name, ":")
 	for _, g := range s.groups {
 		f.values[g], f.times[g] = []string{""}, []time.Time{{}}
+		f.revisions[g] = []uint64{0}
 	}
 	s.refs[name], s.refList = f, append(s.refList, f)
 	return f
@@ -94,10 +102,27 @@ func (s *sim) allRefs() []*ref { return s.refList }
 // last returns what a group must show in the end. s.mu is held.
 func (f *ref) last(g *group) string { return f.values[g][len(f.values[g])-1] }
 
+// lostRevision stands for the revision of a value to which the loss of headquarters returns a group.
+const lostRevision = math.MaxUint64
+
 // give adds the next value of a group. s.mu is held.
-func (f *ref) give(g *group, digest string) {
-	f.values[g], f.times[g] = append(f.values[g], digest), append(f.times[g], time.Now())
+func (f *ref) give(g *group, digest string, revision uint64) {
+	f.values[g] = append(f.values[g], digest)
+	f.times[g] = append(f.times[g], time.Now())
+	f.revisions[g] = append(f.revisions[g], revision)
 }
+
+// indexAt returns the index of the value that a group had at a revision of the first headquarters. s.mu is held.
+func (f *ref) indexAt(g *group, revision uint64) int {
+	next := slices.IndexFunc(f.revisions[g], func(start uint64) bool { return start > revision })
+	if next < 0 {
+		return len(f.values[g]) - 1
+	}
+	return next - 1
+}
+
+// valueAt returns the value at indexAt. s.mu is held.
+func (f *ref) valueAt(g *group, revision uint64) string { return f.values[g][f.indexAt(g, revision)] }
 
 // current returns what headquarters must show in the end.
 func (s *sim) current(f *ref) (digest string) {
@@ -125,7 +150,9 @@ func (f *ref) isUntouchedSince(hq *group, since time.Time) bool {
 	return moved.Before(since) && f.ordered.Before(since) && !f.isChanging() && len(f.lapsed) == 0 && !f.expired[hq]
 }
 
-func (f *ref) isChanging() bool { return len(f.orders) > 0 || f.restored }
+func (f *ref) isChanging() bool {
+	return len(f.orders) > 0 || f.restored || recovery.IsUndecided(f.record)
+}
 
 func (f *ref) isVersion() bool { return strings.HasPrefix(f.tag, versionPrefix) }
 

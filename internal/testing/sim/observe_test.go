@@ -67,15 +67,25 @@ func (s *sim) observe(snap *catalog.Snapshot) {
 		s.restored, seen = true, 0
 	}
 	s.catalog = snap
-	if s.restored {
-		s.observeRestored(seen)
-		s.observeResumedPurges()
-		return
-	}
+
 	changed := slices.Collect(snap.Since(seen))
 	for _, rec := range changed {
 		s.allowRecord(rec)
-		s.observeRecord(rec)
+		f := s.refLocked(catalog.RefOf(rec).String())
+
+		// A restored record is old at first, and the sites must not follow it back. endRecovery checks what becomes of it.
+		isOrdered := func(o *order) bool { return o.digest == catalog.ShownBy(rec, s.hq().path) }
+		if slices.ContainsFunc(f.orders, isOrdered) {
+			f.restored, f.onlyAtHeadquarters, f.ownChoices = false, false, nil
+		}
+		if !f.restored {
+			s.observeRecord(f, rec)
+		}
+	}
+
+	if s.recovering {
+		s.observeResumedPurges()
+		return
 	}
 	s.observePurges(changed)
 	for _, x := range s.rollouts {
@@ -83,27 +93,8 @@ func (s *sim) observe(snap *catalog.Snapshot) {
 	}
 }
 
-// observeRestored follows only new orders. A restored catalog is old at first, and the sites must not follow it back.
-// s.mu is held.
-func (s *sim) observeRestored(seen uint64) {
-	for rec := range s.catalog.Since(seen) {
-		s.allowRecord(rec)
-		f := s.refLocked(catalog.RefOf(rec).String())
-		if slices.ContainsFunc(f.orders, func(o *order) bool { return o.digest == catalog.ShownBy(rec, s.hq().path) }) {
-			f.restored = false
-			s.observeRecord(rec)
-		}
-		for _, g := range s.groups {
-			if digest := catalog.ShownBy(rec, g.path); digest != f.last(g) && slices.Contains(f.chosen, digest) {
-				f.give(g, digest)
-			}
-		}
-	}
-}
-
-// observeRecord checks a new revision of a record. s.mu is held.
-func (s *sim) observeRecord(rec *catalogv1.Record) {
-	f := s.refLocked(catalog.RefOf(rec).String())
+// observeRecord checks a new revision of a ref's record. rec is nil if a restore has lost the record. s.mu is held.
+func (s *sim) observeRecord(f *ref, rec *catalogv1.Record) {
 	f.record = rec
 	f.changes++
 	if f.isPin() {
@@ -115,8 +106,14 @@ func (s *sim) observeRecord(rec *catalogv1.Record) {
 		if digest == f.last(g) {
 			continue
 		}
-		s.checkOrdered(f, g, digest)
-		f.give(g, digest)
+
+		if !s.isOrdered(f, g, digest) {
+			if s.isLeftOpen(f, g) {
+				continue
+			}
+			s.reportUnordered(f, g, digest)
+		}
+		f.give(g, digest, rec.GetRevision())
 		s.note("revision %d gives %s %s as %s", rec.GetRevision(), g.path, f, short(digest))
 		if g.parent == nil {
 			s.movedAtHeadquarters(f)
@@ -148,20 +145,25 @@ func (s *sim) movedAtHeadquarters(f *ref) {
 	}
 }
 
-// checkOrdered checks that somebody has ordered the next value of a tag in a group. s.mu is held.
-func (s *sim) checkOrdered(f *ref, g *group, digest string) {
+// isOrdered reports whether somebody has ordered the next value of a tag in a group. s.mu is held.
+func (s *sim) isOrdered(f *ref, g *group, digest string) bool {
 	// An expired record leaves the catalog when no site has its image.
 	if digest == "" && f.expired[g] {
-		return
+		return true
 	}
 	if slices.ContainsFunc(f.orders, func(o *order) bool { return o.allows(s, g, digest) }) {
-		return
+		return true
 	}
 	for _, x := range slices.Backward(f.rollouts) {
 		if x.explains(f, g, digest) {
-			return
+			return true
 		}
 	}
+	return s.excused(ownImageUnknown, g.parent == nil && slices.Contains(f.ownChoices, digest))
+}
+
+// reportUnordered ends the run, since a group gets a value that nobody has ordered. s.mu is held.
+func (s *sim) reportUnordered(f *ref, g *group, digest string) {
 	guarantee := "least reach"
 	if digest == "" {
 		guarantee = "does no harm"
@@ -201,9 +203,19 @@ func (s *sim) observePurges(changed []*catalogv1.Record) {
 			img.purgeOrdered, img.purgeListed = img.purgeOrdered || ordered, time.Now()
 		}
 	}
+	s.observeEffectivePurges()
+}
+
+// observeEffectivePurges checks the images whose purge has taken effect, or has ended. s.mu is held.
+func (s *sim) observeEffectivePurges() {
 	for _, img := range s.imageList {
 		purged := s.catalog.Purged(img.repo, img.top.Digest)
 		if purged == img.purged {
+			continue
+		}
+
+		// A restored tag may keep the image until the admin has chosen another one. The image must still be gone in the end.
+		if !purged && s.awaitsAdmin(img) {
 			continue
 		}
 		if purged && !img.purgeOrdered {
@@ -219,6 +231,16 @@ func (s *sim) observePurges(changed []*catalogv1.Record) {
 		}
 		s.setPurged(img, purged)
 	}
+}
+
+// awaitsAdmin reports whether a restored record has an image, and a person must still decide about that record.
+// s.mu is held.
+func (s *sim) awaitsAdmin(img *image) bool {
+	isImage := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == img.top.Digest }
+	return s.restored && slices.ContainsFunc(s.allRefs(), func(f *ref) bool {
+		isOpen := recovery.IsUndecided(f.record) || s.catalog.ActiveRollout(catalog.Ref{Repository: f.repo, Tag: f.tag}) != nil
+		return isOpen && slices.ContainsFunc(catalog.Content(f.record), isImage)
+	})
 }
 
 // observeResumedPurges follows the ordered purges that take effect after a restore, which ends the rollbacks that have kept

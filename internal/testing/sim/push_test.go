@@ -23,7 +23,9 @@ func (s *sim) enter(r *rand.Rand, f *ref, n int) (at []*site, leave func()) {
 // lags reports whether the site's agent may take a push to a ref for a rival of its last value. s.mu is held.
 func (t *site) lags(f *ref) bool {
 	// A new headquarters has no earlier value. If the image is lost, the site is never synced before this push.
-	if f.restored && t.shows(f) == "" {
+	last := f.last(t.group)
+	isLost := t.s.restored && last != "" && t.s.isNowhere(last)
+	if isLost || f.restored && t.shows(f) == "" {
 		return false
 	}
 	isUnsure, isBehind := t.unsure && f.changes > 0, !t.isCurrent(f) && !f.restored

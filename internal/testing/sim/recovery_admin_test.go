@@ -20,7 +20,6 @@ import (
 // cleanUp does that until all sites have converged.
 func (s *sim) cleanUp(r *rand.Rand) {
 	s.confirmPolicies()
-	s.locked(s.acceptLosses)
 	s.decideTags(r)
 	mayBeUndecided := false // the rollback of a choice makes its tag undecided again
 	s.until("nothing waits for a person", func() error {
@@ -37,6 +36,14 @@ func (s *sim) cleanUp(r *rand.Rand) {
 		}
 		return errors.Join(rollouts, s.equal(), s.synced())
 	})
+
+	// The loss of headquarters may have interrupted a change of a subscription. It has reached all sites by now.
+	if s.is(func() bool { return slices.ContainsFunc(s.groups, func(g *group) bool { return g.wavers }) }) {
+		s.sleep(aftermath / 2) // reports are old, and deliveries may still end
+		for _, g := range s.groups {
+			s.locked(func() { g.wavers = false })
+		}
+	}
 	s.converge()
 }
 
@@ -50,22 +57,32 @@ func (s *sim) decideTags(r *rand.Rand) {
 	for _, tag := range resp.GetReport().GetUndecided() {
 		if tag.GetRollout() == "" {
 			s.reach(tagDecided)
-			s.choose(s.ref(tag.GetRef()), pick(r, tag.GetImages()...).GetDigest())
+			s.choose(r, s.ref(tag.GetRef()), pick(r, tag.GetImages()...).GetDigest())
 		}
 	}
 }
 
 // choose gives all groups an image under a tag, or deletes it.
-func (s *sim) choose(f *ref, digest string) {
+func (s *sim) choose(r *rand.Rand, f *ref, digest string) {
 	s.say("the admin chooses %s for %s", short(digest), f)
-	s.locked(func() { f.chosen = []string{digest} })
-	call := send(s.hq(), (*process).StartRollout, &adminv1.StartRolloutRequest{Refs: []string{f.repo + "@" + digest}, As: f.tag})
+	var call func() error
 	if digest == "" {
+		defer s.closeOrders(s.expect(f, "", s.groups...))
 		call = send(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: f.name})
+	} else {
+		var img *image
+		s.locked(func() { img = s.images[digest] })
+		x := s.newRollout(r, nil).add(img, f, f.tag)
+		req := &adminv1.StartRolloutRequest{RolloutId: x.id, Refs: []string{f.repo + "@" + digest}, As: f.tag}
+		s.locked(func() { x.open(req) })
+		defer s.locked(func() { x.commands-- })
+		call = send(s.hq(), (*process).StartRollout, req)
 	}
+
 	if err := call(); err != nil {
 		s.fail("explained: the printed command for %s fails: %v", f, err)
 	}
+	s.sleep(hop) // the answer can be faster than observe
 }
 
 // endRollouts steers the rollouts that wait for a person. It returns an error until all have ended.
@@ -93,23 +110,32 @@ func (s *sim) endRollouts(r *rand.Rand, lost []*ref) (rolledBack bool, err error
 		default:
 			verb = pick(r, "resume", "rollback")
 		}
-		for i, it := range x.GetItems() {
-			f := refOf(it)
-			s.locked(func() {
-				f.chosen = []string{it.GetTarget().GetDigest()}
-				if goesBack || verb == "rollback" {
-					f.chosen = nil
-					for _, g := range x.GetGroups() {
-						f.chosen = append(f.chosen, g.GetBefore()[i])
-					}
-				}
-			})
-		}
-		_, refusal := ask(s.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: x.GetId(), Verb: verb, Reason: "test"})
-		s.say("the admin orders %s of %s: %v", verb, x.GetId(), refusal)
+		s.rolloutWithID(x.GetId()).steerAfterRestore(verb)
 		rolledBack = rolledBack || verb == "rollback"
 	}
 	return rolledBack, err
+}
+
+func (s *sim) rolloutWithID(id string) *rollout {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.rollouts[slices.IndexFunc(s.rollouts, func(x *rollout) bool { return x.id == id })].steeredBy(s)
+}
+
+// steerAfterRestore adds a command to the model, and gives it once.
+func (x *rollout) steerAfterRestore(verb string) {
+	switch verb {
+	case "rollback":
+		x.locked(x.openRollback)
+		defer x.locked(func() { x.commands-- })
+	case "approve":
+		x.locked(func() { x.approved = true })
+	case "resume":
+		x.locked(func() { x.resumed = true })
+	}
+
+	_, refusal := ask(x.hq(), (*process).SteerRollout, &adminv1.SteerRolloutRequest{Id: x.id, Verb: verb, Reason: "test"})
+	x.say("the admin orders %s of %s: %v", verb, x.id, refusal)
 }
 
 // lostRefs returns those for which headquarters finds no content. If some registry has it, the admin waits, so the run fails
@@ -147,9 +173,9 @@ func (s *sim) replaceLost(r *rand.Rand, f *ref) {
 	switch {
 	case s.is(func() bool { return s.catalog.ActiveRollout(catalog.RefOf(f.in(s.catalog))) != nil }):
 	case f.isVersion() || f.isPin():
-		s.choose(f, "")
+		s.choose(r, f, "")
 	case isStaged(f.repo):
-		s.choose(f, pipeline{s, r, f.repo}.build().top.Digest)
+		s.choose(r, f, pipeline{s, r, f.repo}.build().top.Digest)
 	default:
 		s.push(r, f, s.newImage(r, f, 1<<10))
 	}

@@ -70,6 +70,7 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	for _, link := range away.traffic.links {
 		link.Heal()
 	}
+	s.awaitFollowers()
 	s.converge()
 	s.confirmPolicies()
 	s.push(r, f, s.newImage(r, f, 1<<10))
@@ -101,77 +102,14 @@ func (s *sim) stopHeadquarters() {
 	s.locked(func() { s.lostAt = time.Now() })
 }
 
-// noteSurvivors notes what the provinces can return after stopHeadquarters. away are the groups that are cut off.
-func (s *sim) noteSurvivors(away []*group) {
-	hq := s.hq()
-	known := map[*group]*catalog.Snapshot{}
-	s.sleep(inFlight)
-	for _, province := range hq.children {
-		if len(province.sites) > 1 && slices.Contains(away, province) {
-			known[province] = province.newestCatalog()
-		} else {
-			known[province] = s.root(province).catalog()
-		}
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, g := range s.groups { // all records come down again, and so do the requests for the images, but no blob
-		g.traffic.allowed += overheadPerImage * int64(len(s.images))
-	}
-	for _, img := range s.imageList {
-		hasPurge := func(province *group) bool { return known[province].Purged(img.repo, img.top.Digest) }
-		img.purgeUnheard = img.purged && !slices.ContainsFunc(hq.children, hasPurge)
-	}
-	for _, f := range s.allRefs() {
-		f.restored, f.survives = true, map[*group]int{}
-		clear(f.pushedOver)
-		f.changes++
-		f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
-		for _, t := range withRegistry(hq.sites) {
-			t.loses(f)
-		}
-		for _, province := range filter(hq.children, func(g *group) bool { return g.demands(f.repo) }) {
-			snap := known[province]
-			hasJustSubscribed := province.wavers && isSecret(f.repo) && f.in(snap) == nil
-			isCurrent := snap.Position().GetRevision() >= f.record.GetRevision() && !hasJustSubscribed
-			if isCurrent {
-				f.knownBy = append(f.knownBy, province)
-			}
-			for _, g := range append([]*group{province}, province.children...) {
-				f.survives[g] = len(f.values[g]) - 1
-				if !isCurrent {
-					f.survives[g] = max(0, slices.Index(f.values[g], catalog.ShownBy(f.in(snap), g.path)))
-				}
-				// A city that has missed a bad release and its fix must not get the bad one from the backup.
-				if g != province && slices.Contains(away, g) && !slices.Contains(away, province) && !g.trims {
-					for _, t := range g.sites {
-						f.reached[t] = max(f.reached[t], f.survives[g])
-					}
-				}
-			}
-		}
-	}
-}
-
-// newestCatalog needs no leader. A group that is cut off has none once its certificates have expired.
-func (g *group) newestCatalog() *catalog.Snapshot {
-	newest := catalog.New().Snapshot()
-	for _, t := range g.sites {
-		if snap := t.catalog(); snap.Position().GetRevision() >= newest.Position().GetRevision() {
-			newest = snap
-		}
-	}
-	return newest
-}
-
 // in returns the tag's record in a catalog, or nil.
 func (f *ref) in(snap *catalog.Snapshot) *catalogv1.Record {
 	rec, _ := snap.Get(catalog.Ref{Repository: f.repo, Tag: f.tag})
 	return rec
 }
 
-// mayReturnAs reports whether a new headquarters may show another image than the lost one did. No group knows which that
-// was. So it may be any that a group has, or any at all if no group has returned the last record. During a restored
+// mayReturnAs reports whether a new headquarters may show another image during the recovery than the lost one did. No group
+// knows which that was. So it may be any that a group has, or any at all if no group has returned the last record. During a restored
 // rollout, it may also be its own earlier one. s.mu is held.
 func (s *sim) mayReturnAs(f *ref, digest string) bool {
 	hasIt := func(g *group) bool { return g.demands(f.repo) && slices.Contains(f.values[g][f.survives[g]:], digest) }
@@ -181,33 +119,14 @@ func (s *sim) mayReturnAs(f *ref, digest string) bool {
 	return f.restored && digest != f.last(s.hq()) && s.excused(ownImageUnknown, isExplained)
 }
 
-// awaitFollowers waits until all sites have the catalog of the new headquarters.
+// awaitFollowers waits until all sites have the catalog of the new headquarters. That ends the recovery.
 func (s *sim) awaitFollowers() {
 	for _, t := range s.sites {
 		s.until(t.name+" follows", func() error {
 			return unless(t.catalog().Position().GetEpoch() == s.hq().sites[0].catalog().Position().GetEpoch(), "it does not")
 		})
 	}
-}
-
-// acceptLosses takes the changes out of the model that had not reached a group's province. s.mu is held.
-func (s *sim) acceptLosses() {
-	for _, f := range filter(s.allRefs(), func(f *ref) bool { return f.restored }) {
-		for _, g := range s.groups {
-			digest := catalog.ShownBy(f.in(s.catalog), g.path)
-			isExplained := g.parent == nil && s.mayReturnAs(f, digest) ||
-				g.parent != nil && digest != f.last(g) && s.excused(changeLost, slices.Contains(f.values[g][f.survives[g]:], digest))
-			if isExplained {
-				f.give(g, digest)
-			}
-		}
-	}
-	for _, img := range s.imageList {
-		isGone := img.purged && !s.catalog.Purged(img.repo, img.top.Digest)
-		if isGone && s.excused(changeLost, img.purgeUnheard) {
-			img.purged = false
-		}
-	}
+	s.locked(s.endRecovery)
 }
 
 func (s *sim) destroyHeadquarters() {
@@ -234,6 +153,7 @@ func (s *sim) wipeHeadquarters() {
 // restore starts the machines of headquarters, and does what "fanoutctl catalog restore" does.
 func (s *sim) restore(saved backup) {
 	hq := s.hq()
+	s.predictRestore(saved.bytes())
 	s.locked(func() { hq.rebuilt, s.observed = true, 0 })
 	for _, t := range hq.sites {
 		if t.registry != nil && t == t.registryUsers()[0] {

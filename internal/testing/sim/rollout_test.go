@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -162,6 +163,9 @@ func (x *rollout) observe(next *catalogv1.Rollout) {
 		channelStarts := was == nil && !f.isVersion()
 		justSucceeded := next.GetPhase() == catalog.RolloutSucceeded && !catalog.Ended(was)
 		becomesLive := channelStarts || justSucceeded
+		if justSucceeded && x.controls(f) {
+			f.ownChoices = nil
+		}
 		if becomesLive && x.moves(f) && f.liveFrom == 0 {
 			f.liveFrom = f.record.GetRevision()
 		}
@@ -258,10 +262,22 @@ func (x *rollout) checkPause() {
 	for _, stored := range failed {
 		g := x.group(stored.GetGroup())
 		pushedOver := g.parent == nil && x.overlapped
-		if !x.excused(pauseByAction, pushedOver) && !x.excused(pauseByFault, g.pathImpairedSince(x.tried[g.path])) {
+		hasFault := g.pathImpairedSince(x.tried[g.path]) || x.hasLostImage()
+		if !x.excused(pauseByAction, pushedOver) && !x.excused(pauseByFault, hasFault) {
 			x.violated("explained: %s has failed in rollout %s without a fault: %s", g.path, x.id, stored.GetReason())
 		}
 	}
+}
+
+// hasLostImage reports whether an image that the rollout gives, or returns to, was lost with headquarters.
+func (x *rollout) hasLostImage() bool {
+	isLost := func(digest string) bool { return digest != "" && x.isNowhere(digest) }
+	return x.restored && slices.ContainsFunc(x.items, func(it *item) bool {
+		if catalog.UndoneOf(x.state) == nil {
+			return isLost(it.img.top.Digest)
+		}
+		return slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(it.before)), it.target.ownChoices), isLost)
+	})
 }
 
 func (x *rollout) failedGroups() []*catalogv1.RolloutGroup {
@@ -289,7 +305,7 @@ func (x *rollout) checkRolledBack() {
 		case x.excused(leftoverTag, hasSecret && g.wavered || x.isForgottenAt(g)):
 		case x.excused(notBackByAction, g.parent == nil && x.overlapped):
 		case x.excused(notBackBeforeFix, x.mayAbort && x.state.GetSupersededBy() != ""):
-		case x.excused(notBackByFault, g.pathImpairedSince(x.wentBack) || g.frozenSince(x.wentBack)):
+		case x.excused(notBackByFault, g.pathImpairedSince(x.wentBack) || g.frozenSince(x.wentBack) || x.hasLostImage()):
 		default:
 			x.violated("explained: the rollback of %s has missed %s without a fault: %s", x.id, g.path, stored.GetReason())
 		}

@@ -84,6 +84,11 @@ type runState struct {
 	restored bool
 	// lostAt is when headquarters was lost.
 	lostAt time.Time
+	// survivors has the catalog that each province had then, and backup is the one that is restored.
+	survivors map[*group]*catalog.Snapshot
+	backup    *catalog.Snapshot
+	// recovering is set from that loss until all sites follow the new headquarters.
+	recovering bool
 	// rebuilt counts the layers that have come as deltas.
 	rebuilt int64
 	// versions is the last number of nextVersion.

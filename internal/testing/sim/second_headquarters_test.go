@@ -82,6 +82,7 @@ func (s *sim) takeOver(standby *site) (former *group) {
 	s.reach(standbyTookOver)
 	hq, former := s.hq(), s.otherHeadquarters()
 	saved := standby.leaveStandby()
+	s.predictRestore(saved)
 	standby.addRegistry()
 	s.rearrange(func() {
 		former.sites, former.founder = hq.sites, hq.founder

@@ -119,7 +119,7 @@ type site struct {
 	// unsure is set if the agent has ended right after a move, until it is synced again. It does not know whether it
 	// has put that tag, so it must take a push without a notification for a rival.
 	unsure  bool
-	forgot  bool      // its agent has lost its data at some time
+	forgot  time.Time // when its agent last lost its data
 	logFull time.Time // since when its raft log can't be written; zero if it can
 	// tagsAtLoss has the tags and holds that its registry had when its agent last lost its data.
 	tagsAtLoss map[string]string
