@@ -140,7 +140,8 @@ func applyBudget(s *sim, r *rand.Rand) action {
 			periods[0].From = uint32(next.Hour()*60 + next.Minute())
 			periods[0].To, lasts = periods[0].From+1, time.Until(next)+time.Minute
 		}
-		s.locked(func() { g.hadBudget = true })
+		s.locked(func() { g.budgeted = true })
+		defer s.locked(func() { g.budgeted, g.budgetEnded = false, time.Now() })
 		remove := s.setBudget(budget)
 		s.sleep(lasts)
 		if !scheduled {

@@ -144,7 +144,7 @@ func (p *clientPull) checkEnd(img *image, err error) {
 		s.reach(pullNotEntitled)
 	case isAnswer && strings.Contains(answer.body, "fanout site "+p.name):
 		s.reach(pullExplained)
-		isLimited := g.hasSmallSpool() || g.pathHadBudget()
+		isLimited := g.hasSmallSpool() || g.pathHadBudgetSince(p.began)
 		hasCause := hasFault || isLimited || !p.isSettled()
 		if answer.status == http.StatusServiceUnavailable && !hasCause {
 			s.violated("explained: %s is postponed without a fault: %v", p, err)
@@ -158,4 +158,7 @@ func (p *clientPull) checkEnd(img *image, err error) {
 	}
 }
 
-func (g *group) pathHadBudget() bool { return g != nil && (g.hadBudget || g.parent.pathHadBudget()) }
+// pathHadBudgetSince reports whether a budget may have slowed the links down to the group since a time. s.mu is held.
+func (g *group) pathHadBudgetSince(since time.Time) bool {
+	return g != nil && (g.budgeted || g.budgetEnded.Add(aftermath).After(since) || g.parent.pathHadBudgetSince(since))
+}

@@ -115,8 +115,7 @@ func (s *sim) watchPurge(img *image) {
 
 // hasDropped reports whether the site has had a repository, and may no longer get it. s.mu is held.
 func (t *site) hasDropped(repo string) bool {
-	g := t.group
-	return isSecret(repo) && (g.wavers || g.wavered && !g.demands(repo))
+	return t.group.mayHaveDropped(repo, time.Now())
 }
 
 // checkPurgedTags checks that a site shows a purged image under no tag. s.mu is held.

@@ -41,7 +41,7 @@ func (s *sim) cleanUp(r *rand.Rand) {
 	if s.is(func() bool { return slices.ContainsFunc(s.groups, func(g *group) bool { return g.wavers }) }) {
 		s.sleep(aftermath / 2) // reports are old, and deliveries may still end
 		for _, g := range s.groups {
-			s.locked(func() { g.wavers = false })
+			s.locked(g.settle)
 		}
 	}
 	s.converge()

@@ -161,7 +161,7 @@ func (t *site) collect(ownClients int) {
 		t.noteDestroyed(filter(complete, func(img *image) bool { return t.lacks(img) != nil }))
 		t.checkPullable()
 		for _, img := range held {
-			isUnknown := s.holds > 0 || t.group.trims || isSecret(img.repo) && t.group.wavered
+			isUnknown := s.holds > 0 || t.group.trims || t.group.mayHaveDropped(img.repo, img.made)
 			if !t.hasManifest(img) && !s.excused(undoUnchecked, isUnknown) {
 				s.violated("durable: %s has deleted the tag of %s without a hold", t.name, short(img.top.Digest))
 			}

@@ -290,7 +290,6 @@ func (x *rollout) checkRolledBack() {
 	if !x.mayGoBack {
 		x.violated("explained: rollout %s is rolled back without an order: %s", x.id, x.state.GetReason())
 	}
-	hasSecret := slices.ContainsFunc(x.items, func(it *item) bool { return isSecret(it.img.repo) })
 	for _, stored := range x.state.GetGroups() {
 		g := x.group(stored.GetGroup())
 		for _, it := range x.items {
@@ -300,9 +299,11 @@ func (x *rollout) checkRolledBack() {
 				x.violated("explained: rollout %s is rolled back, but %s keeps %s", x.id, g.path, it.img)
 			}
 		}
+
+		isDropped := func(it *item) bool { return g.mayHaveDropped(it.img.repo, x.wentBack) }
 		switch {
 		case !catalog.LeftBehind(x.state, stored):
-		case x.excused(leftoverTag, hasSecret && g.wavered || x.isForgottenAt(g)):
+		case x.excused(leftoverTag, slices.ContainsFunc(x.items, isDropped) || x.isForgottenAt(g)):
 		case x.excused(notBackByAction, g.parent == nil && x.overlapped):
 		case x.excused(notBackBeforeFix, x.mayAbort && x.state.GetSupersededBy() != ""):
 		case x.excused(notBackByFault, g.pathImpairedSince(x.wentBack) || g.frozenSince(x.wentBack) || x.hasLostImage()):

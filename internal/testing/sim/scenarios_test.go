@@ -507,7 +507,7 @@ func TestHoldEndsAfterTheSubscription(t *testing.T) {
 		s.locked(func() { city.secrets, city.wavers = false, true })
 		city.sites[0].boot()
 		s.awaitDemand(f, city.sites)
-		s.locked(func() { city.wavers = false })
+		s.locked(city.settle)
 		s.until("the hold has ended", s.holdsEnded)
 	})
 }

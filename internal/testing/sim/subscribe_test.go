@@ -61,7 +61,8 @@ func changeRepositories(s *sim, r *rand.Rand) action {
 		s.awaitDemand(f, sites)
 		s.sleep(aftermath / 2) // reports are old, and deliveries may still end
 		s.until("the sites are synced", func() error { return s.reportedSynced(sites...) })
-		s.locked(func() { g.wavers, g.parent.wavers = false, false })
+		s.locked(g.settle)
+		s.locked(g.parent.settle)
 	})
 	a.locks = []string{g.parent.path + " demand"}
 	return a
@@ -71,7 +72,6 @@ func changeRepositories(s *sim, r *rand.Rand) action {
 func (g *group) toggleSecrets() {
 	g.secrets = !g.secrets
 	g.wavers, g.parent.wavers = true, true
-	g.wavered, g.parent.wavered = true, true
 }
 
 // applyKeep sets subscribe.keep of all cities at headquarters. A city's own setting takes precedence.

@@ -71,8 +71,9 @@ type group struct {
 	givenKeep int
 	// ownKeeps has each subscribe.keep with which a member has started.
 	ownKeeps []int
-	// hadBudget is set once its link or those of its children have had a budget.
-	hadBudget bool
+	// budgeted is set while its link or those of its children have a budget, which last ended at budgetEnded.
+	budgeted    bool
+	budgetEnded time.Time
 	// jumped is set once one of its clocks has jumped.
 	jumped bool
 	// trims is set once it has had a subscribe.keep.
@@ -80,8 +81,9 @@ type group struct {
 	// deployed is the image that its cluster runs, until it has reported that nothing runs. If the loss of headquarters
 	// interrupts the action, the image runs to the end.
 	deployed *image
-	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
-	wavers, wavered bool
+	// wavers is set while a change of secrets, here or below, is not known everywhere. It last ended at settled.
+	wavers  bool
+	settled time.Time
 	// freezing is set from the order of a freeze until its end, which was last at thawed.
 	freezing bool
 	thawed   time.Time
@@ -202,6 +204,19 @@ func isSecret(repo string) bool { return strings.HasPrefix(repo, "secret/") }
 
 // mayGet is like demands, but allows for a change that is under way.
 func (g *group) mayGet(repo string) bool { return g.wavers || g.demands(repo) }
+
+// settle notes that a change of secrets is known everywhere. s.mu is held.
+func (g *group) settle() {
+	if g.wavers {
+		g.wavers, g.settled = false, time.Now()
+	}
+}
+
+// mayHaveDropped reports whether the group has had a repository, and may have been without it since a time. s.mu is held.
+func (g *group) mayHaveDropped(repo string, since time.Time) bool {
+	hasDropped := !g.settled.IsZero() && !g.demands(repo)
+	return isSecret(repo) && (g.wavers || g.settled.After(since) || hasDropped)
+}
 
 // mayNotKnow reports whether the group needs a repository only for a city that may not have attached since the group
 // lost its data. s.mu is held.
