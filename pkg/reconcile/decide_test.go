@@ -47,6 +47,8 @@ var decideWords = map[string]func(*reconcile.Facts){
 	"newest":        func(f *reconcile.Facts) { f.Newest = true },
 	"only":          func(f *reconcile.Facts) { f.Only = true },
 	"live":          func(f *reconcile.Facts) { f.Live = true },
+	"may-lapse":     func(f *reconcile.Facts) { f.MayLapse, f.Deletes = true, "ignore" },
+	"undecided":     func(f *reconcile.Facts) { f.BaseIsNewer = true },
 	"shared":        func(f *reconcile.Facts) { f.Shared = true },
 	"by-member":     func(f *reconcile.Facts) { f.Shared, f.Own, f.ByMember = true, true, true },
 	"member-works":  func(f *reconcile.Facts) { f.MemberWorks = true },
@@ -121,6 +123,10 @@ func TestDecide(t *testing.T) {
 		"a listed deletion outlives the store": {
 			{"gone no-base deletion", "recall deliver"},
 			{"gone no-base restore -listed", "act deliver moves"},
+		},
+		"a tag that a new registry has never had does not lapse": {
+			{"gone may-lapse -listed +intact", "act lapse"},
+			{"gone may-lapse no-base undecided -listed +intact", "act report"},
 		},
 		"an overwritten push comes first": {
 			{"overwritten swept below index no-base", "republish adopt"},

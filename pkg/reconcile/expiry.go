@@ -73,6 +73,9 @@ func (d *decider) allowLapse() {
 	if d.Deletion.GetRestore() {
 		return // an operator wants the tag back
 	}
+	if d.BaseIsNewer {
+		return // after a restore, the tag is missing because it waits for a person
+	}
 
 	// The tag lapses if the catalog already lists it as lapsed here, or if the merge would only report its
 	// deletion. It also lapses instead of being delivered if another registry of headquarters has let it lapse,
