@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -115,6 +116,30 @@ func TestFollower_Backlog(t *testing.T) {
 			t.Errorf("revision %d is reached, and %d keys are queued", s.Refs.Reached(), n)
 		}
 		s.Queue.Stop()
+	})
+}
+
+// TestFollower_TimerIsNoProgress: a ref that is in a loop stays slow while the catalog does not change.
+func TestFollower_TimerIsNoProgress(t *testing.T) {
+	withSite(t, func(t *testing.T, s *site) {
+		_, stop := s.restart(5)
+		defer stop()
+
+		var attempts atomic.Int64
+		go s.Queue.Serve(t.Context(), 1, func(k queue.Key) {
+			attempts.Add(1)
+			s.Queue.Add(k)
+			s.Queue.Finish(k, queue.Result{})
+		})
+		defer s.Queue.Stop()
+		s.Queue.Add(webKey)
+		time.Sleep(bookmarkInterval / 2)
+
+		before := attempts.Load()
+		time.Sleep(bookmarkInterval)
+		if n := attempts.Load() - before; n == 0 || n >= 10 {
+			t.Errorf("%d attempts in %s", n, bookmarkInterval)
+		}
 	})
 }
 

@@ -139,9 +139,6 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 			f.Stale.Set()
 		}
 
-		// The work that follows from a change of the catalog must not wait, even for a ref that is in a loop.
-		f.Queue.NoteProgress()
-
 		// These parts of the catalog can change without a new record.
 		deletions.update(f, snap)
 		freezes.update(f, snap)
@@ -162,6 +159,8 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changes:
+			// The work that follows from a change of the catalog must not wait, even for a ref that is in a loop.
+			f.Queue.NoteProgress()
 		case <-time.After(interval):
 		}
 	}
