@@ -211,22 +211,16 @@ func (n *Node) splitIntoRemindRequests(records []*catalogv1.Record) (requests []
 }
 
 // lostRecords returns the records that this group sends to the parent with Remind. commonRevision is the last
-// revision that the two have in common. The result has:
-//  1. The purges after commonRevision.
-//  2. The other records after commonRevision, or only those of them that may prove a purge.
-//  3. Older records that name groups, if an unfinished restore started from an adopted catalog.
-func lostRecords(snap *catalog.Snapshot, commonRevision uint64, welcome *treev1.Welcome) []*catalogv1.Record {
-	records, hasPurge := purgesAfter(snap, commonRevision)
-
+// revision that the two have in common. The result has the purges after it, and the other records after it, or only
+// those of them that may prove a purge.
+func lostRecords(snap *catalog.Snapshot, commonRevision uint64, welcome *treev1.Welcome) (records []*catalogv1.Record) {
+	hasPurge := repositoriesWithPurges(snap)
 	needsAll := needsAllLostRecords(snap, welcome)
 	for rec := range snap.Since(commonRevision) {
-		if catalog.IsPurge(rec) {
-			continue // it is in the list already
-		}
 		// A tag that was deleted or has moved may still have a purged image in the backup.
 		hadOtherImage := rec.GetDeleted() || len(rec.GetHistory()) > 0
 		mayProvePurge := hasPurge[rec.GetRepository()] && hadOtherImage
-		if needsAll || mayProvePurge {
+		if needsAll || catalog.IsPurge(rec) || mayProvePurge {
 			records = append(records, rec)
 		}
 	}
@@ -263,20 +257,15 @@ func isRestoringAdoptedCatalog(welcome *treev1.Welcome) bool {
 	return ancestors[len(ancestors)-1].GetAdopted()
 }
 
-// purgesAfter returns the purges after a revision. hasPurge has the repositories with a purge at any revision.
-func purgesAfter(snap *catalog.Snapshot, revision uint64) (purges []*catalogv1.Record, hasPurge map[string]bool) {
-	hasPurge = map[string]bool{}
+func repositoriesWithPurges(snap *catalog.Snapshot) map[string]bool {
+	repositories := map[string]bool{}
 	// Marked skips the ordinary records, which can't be purges.
 	for rec := range snap.Marked() {
-		if !catalog.IsPurge(rec) {
-			continue
-		}
-		hasPurge[rec.GetRepository()] = true
-		if rec.GetRevision() > revision {
-			purges = append(purges, rec)
+		if catalog.IsPurge(rec) {
+			repositories[rec.GetRepository()] = true
 		}
 	}
-	return purges, hasPurge
+	return repositories
 }
 
 // Remind implements the tree service. It handles the lost changes that a child returns after a restore.
@@ -480,7 +469,7 @@ func (r *remindCall) holdRepositories(ctx context.Context) error {
 func (r *remindCall) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
 	n := r.leader.node
 	for _, rec := range verified {
-		purge, actor := lost.Purge(n.Catalog(), rec)
+		purge, actor := r.leader.answersFor(n.Catalog()).purgeFor(n.Catalog(), rec)
 		if purge == nil {
 			continue
 		}

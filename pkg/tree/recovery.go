@@ -107,6 +107,14 @@ func (a *recoveryAnswers) add(snap *catalog.Snapshot, req *treev1.RemindRequest,
 	}
 }
 
+// purgeFor returns the change that repeats the purge which a verified record proves, and its author. The change may be nil.
+func (a *recoveryAnswers) purgeFor(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	return a.records.Purge(snap, rec)
+}
+
 // decideLate returns the changes for a part of a child's answer that arrives after the end of the restore.
 func (a *recoveryAnswers) decideLate(
 	snap *catalog.Snapshot, child string, verified []*catalogv1.Record, tree lost.Tree,
@@ -424,7 +432,7 @@ func (l *leadership) markRestoreFinished(
 			r.AwaitedGroups = l.node.possibleFollowers(snap, report)
 			r.FinishedAt = timestamppb.New(l.node.cfg.Env.Now())
 		}
-		// The former headquarters is probed only while this one waits for its first follower.
+		// The former headquarters is probed only if a group may follow this one.
 		if len(r.AwaitedGroups) == 0 {
 			r.FormerAddresses = nil
 		}

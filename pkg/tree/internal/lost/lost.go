@@ -22,14 +22,20 @@ type Records struct {
 	byRef map[catalog.Ref]*newest
 	// reached has the newest change that each child has returned. The child knows all earlier ones, too.
 	reached map[string]*catalogv1.Decision
+	// purged has the refs that a child has returned as purges that are not suspended.
+	purged map[catalog.Ref]bool
 }
 
 // NewRecords returns an empty collection.
 func NewRecords() Records {
-	return Records{byRef: map[catalog.Ref]*newest{}, reached: map[string]*catalogv1.Decision{}}
+	return Records{
+		byRef:   map[catalog.Ref]*newest{},
+		reached: map[string]*catalogv1.Decision{},
+		purged:  map[catalog.Ref]bool{},
+	}
 }
 
-// Clear forgets the records, but not how far each child had got. A child's answer comes in several parts.
+// Clear forgets the records, but neither the purges nor how far each child had got. A child's answer comes in several parts.
 func (r Records) Clear() { clear(r.byRef) }
 
 type newest struct {

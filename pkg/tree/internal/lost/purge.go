@@ -17,7 +17,7 @@ func InOrder(records []*catalogv1.Record) [2][]*catalogv1.Record {
 	var effective, others, suspended []*catalogv1.Record
 	for _, rec := range records {
 		switch {
-		case len(rec.GetLifecycle().GetPurgeSuspended()) > 0:
+		case isSuspended(rec):
 			suspended = append(suspended, rec)
 		case catalog.IsPurge(rec):
 			effective = append(effective, rec)
@@ -26,6 +26,10 @@ func InOrder(records []*catalogv1.Record) [2][]*catalogv1.Record {
 		}
 	}
 	return [2][]*catalogv1.Record{append(pinsFirst(effective), others...), pinsFirst(suspended)}
+}
+
+func isSuspended(purge *catalogv1.Record) bool {
+	return len(purge.GetLifecycle().GetPurgeSuspended()) > 0
 }
 
 // pinsFirst sorts purges. Those of pins prove the purge of an image that a tag still has in the backup.
@@ -40,12 +44,17 @@ func pinsFirst(purges []*catalogv1.Record) []*catalogv1.Record {
 // Purge returns the change that repeats a lost purge, and the author of the purge. rec is a verified
 // record from a child, and snap is the restored catalog. The result is nil if rec proves no purge, and if snap has
 // a later decision or the purge itself.
-func Purge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
+func (r Records) Purge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, actor string) {
 	history := recovery.HistoryOf(snap)
 	isEpochOfRecord := func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == ChangeOf(rec).Epoch }
 	i := slices.IndexFunc(history.Ancestors, isEpochOfRecord)
 	if i < 0 || rec.GetRevision() <= history.Ancestors[i].GetPosition().GetRevision() {
 		return nil, "" // the record is not a lost change
+	}
+
+	// The restored tags suspend a purge until they are purged, too. So only the child's record shows that it had taken effect.
+	if catalog.IsPurge(rec) && !isSuspended(rec) {
+		r.purged[catalog.RefOf(rec)] = true
 	}
 
 	// The record may be newer than the purge, if a corrected image was pushed afterwards. So the purge is dated one
@@ -61,7 +70,7 @@ func Purge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublis
 		return nil, ""
 	}
 
-	proof := proofOfPurge(snap, restored, rec)
+	proof := r.proofOfPurge(snap, restored, rec)
 	if proof == nil {
 		return nil, ""
 	}
@@ -97,7 +106,7 @@ func wasPushedAgain(snap *catalog.Snapshot, restored *catalogv1.Record, purge *c
 
 // proofOfPurge returns the record which proves that a ref must be purged in the restored catalog snap, or nil if
 // there is none. restored is the ref's record in snap, and may be nil. returned is its record from a child.
-func proofOfPurge(snap *catalog.Snapshot, restored, returned *catalogv1.Record) *catalogv1.Record {
+func (r Records) proofOfPurge(snap *catalog.Snapshot, restored, returned *catalogv1.Record) *catalogv1.Record {
 	isPurgedPin := catalog.Purges(returned, catalog.PinnedDigest(returned.GetTag()))
 	if isPurgedPin {
 		return returned
@@ -114,10 +123,13 @@ func proofOfPurge(snap *catalog.Snapshot, restored, returned *catalogv1.Record) 
 			return returned
 		}
 
-		// The image may have been purged through its pin. That counts if the child's tag no longer has the image.
-		pin, _ := snap.Get(catalog.PinRef(returned.GetRepository(), digest))
+		// The image may have been purged through its pin. That counts if the purge has taken effect, and the child's
+		// tag no longer has the image.
+		pinRef := catalog.PinRef(returned.GetRepository(), digest)
+		pin, _ := snap.Get(pinRef)
 		hasDigest := func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }
-		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(returned), hasDigest) {
+		isPurged := r.purged[pinRef] && catalog.Purges(pin, digest)
+		if isPurged && !slices.ContainsFunc(catalog.Content(returned), hasDigest) {
 			return pin
 		}
 	}

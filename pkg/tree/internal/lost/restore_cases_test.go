@@ -77,6 +77,11 @@ func TestRestore_Cases(t *testing.T) {
 			commands: "push next D, purge next, push next C, push live D",
 			backup:   2, north: 1, city: 0, south: 4, late: []string{south, north},
 		},
+		{
+			name:     "a tag moves away from an image whose purge is suspended",
+			commands: "push live A, push next A, purge-image - A, push live B",
+			backup:   3, north: 3, city: 3, south: 4, early: []string{north}, late: []string{south},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)

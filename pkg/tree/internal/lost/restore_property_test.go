@@ -190,7 +190,7 @@ func (l *loss) answerOf(province string) (calls [][]*catalogv1.Record) {
 
 // receive repeats the purge that a record proves, and collects the record.
 func (l *loss) receive(returned Records, province string, rec *catalogv1.Record) {
-	if purge, _ := Purge(l.restored.Snapshot(), rec); purge != nil {
+	if purge, _ := returned.Purge(l.restored.Snapshot(), rec); purge != nil {
 		_ = l.propose(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: purge}})
 	}
 	returned.Add(recovery.HistoryOf(l.restored.Snapshot()), province, rec)
@@ -243,6 +243,10 @@ func (l *loss) followTag(province, group, tag string) {
 	}
 	l.serves[groupTag{group, tag}] = wanted
 
+	wasPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, served) }
+	if wanted == "" && slices.ContainsFunc(l.history[:l.newest()+1], wasPurged) {
+		return
+	}
 	if !l.wasGivenSince(max(l.backup, l.reached[province]), group, tag, wanted) {
 		l.t.Fatalf("%s moves %s from %s to %s, which its province has left behind or never had", group, tag, nameOf(served), nameOf(wanted))
 	}
@@ -278,6 +282,9 @@ func (l *loss) keeps(group, tag string) bool {
 	rec := recordOf(snap, tag)
 	served := l.serves[groupTag{group, tag}]
 	wanted := catalog.ShownBy(rec, group)
+	if wanted == "" && snap.Purged(repository, served) {
+		return false
+	}
 	if rec == nil || history.KeepsServed(rec, group, served, wanted) {
 		return true
 	}
@@ -293,6 +300,8 @@ func (l *loss) checkTags() {
 	snap := l.restored.Snapshot()
 	for _, tag := range tags {
 		rec := recordOf(snap, tag)
+		l.checkNotDeleted(tag)
+
 		waitsForPerson := recovery.IsUndecided(rec) || snap.ActiveRollout(refOf(tag)) != nil
 		if waitsForPerson {
 			continue
@@ -313,6 +322,19 @@ func (l *loss) checkTags() {
 			if isCurrent && wasReached && rec.GetLifecycle().GetPromotedAt() == nil {
 				l.t.Fatalf("%s has lost the promotion of %s, although state %d has survived", group, tag, state)
 			}
+		}
+	}
+}
+
+// checkNotDeleted checks that a group loses the backup's image of a tag only if the tag was deleted, or the image was purged.
+func (l *loss) checkNotDeleted(tag string) {
+	rec := recordOf(l.restored.Snapshot(), tag)
+	for _, group := range groups {
+		saved := l.given(l.backup, group, tag)
+		wasPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, saved) }
+		mayBeGone := l.wasGivenSince(l.backup, group, tag, "") || slices.ContainsFunc(l.history[:l.newest()+1], wasPurged)
+		if catalog.ShownBy(rec, group) == "" && !mayBeGone {
+			l.t.Fatalf("%s has lost %s, which nobody has deleted", group, tag)
 		}
 	}
 }

@@ -115,7 +115,7 @@ func (h *History) awaitsDecision(ref catalog.Ref, in reconcile.Input, snap *cata
 		return false
 	}
 	wanted := catalog.TagDigest(in.Theirs)
-	if wanted == "" && isPurgedFrom(snap, catalogRecord, observed) {
+	if wanted == "" && snap.Purged(ref.Repository, observed) {
 		return false
 	}
 
@@ -128,14 +128,6 @@ func looksPushed(in reconcile.Input, catalogRecord *catalogv1.Record) bool {
 	observed := in.Ours.Digest
 	isNewImage := observed != "" && !slices.Contains(in.Theirs.GetHistory(), observed)
 	return isNewImage || in.PushedAt.After(catalogRecord.GetPublishedAt().AsTime())
-}
-
-// isPurgedFrom reports whether an image was purged from the repository of a record, and the record no longer
-// contains it. A purge is recorded under the ref of the image's pin.
-func isPurgedFrom(snap *catalog.Snapshot, record *catalogv1.Record, digest string) bool {
-	pin, _ := snap.Get(catalog.PinRef(record.GetRepository(), digest))
-	isImage := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == digest }
-	return catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(record), isImage)
 }
 
 // awaitsLostWave reports whether the restore has lost the wave (one step of a rollout) that brought an image
