@@ -47,7 +47,7 @@ func TestRestoreKeepsLiveAndPinnedImages(t *testing.T) {
 }
 
 // TestOtherEpochIsNotSynced: the groups of an unsigned tree do not follow a restored headquarters by themselves. Their
-// revisions are higher than its own, but they lack its new push.
+// revisions belong to another history, and they lack its new push.
 func TestOtherEpochIsNotSynced(t *testing.T) {
 	scenario(t, func(s *sim) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 1, embedded: true}) // with another registry, it would publish nothing
@@ -270,10 +270,7 @@ func TestRestoreWhileKeptTagsChange(t *testing.T) {
 		city := s.addGroup(province, "city", groupSpec{registries: 1, keep: 1})
 		city.trims = true
 		s.start()
-		p, saved, other := newPipeline(s, "app/web"), s.backUp(), s.ref("app/api:latest")
-		for range 8 { // so that the restored records get lower revisions
-			s.push(p.r, other, s.newImage(p.r, other, 1<<10))
-		}
+		p, saved := newPipeline(s, "app/web"), s.backUp()
 		p.build()
 		s.converge()
 		defer s.disturb(city)()

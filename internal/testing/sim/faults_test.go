@@ -265,7 +265,7 @@ func (t *site) settleOldImages() {
 	for _, f := range refs {
 		old, later := "", map[string]bool{}
 		s.locked(func() {
-			old = f.stray[t]
+			old = t.tagsAtLoss[f.name]
 			for _, digest := range slices.Backward(f.values[t.group]) {
 				if digest == old {
 					break
@@ -332,9 +332,6 @@ func (t *site) forget(path string) {
 	}
 	mayGoBack := t.s.excused(backAfterLoss, t.group.fallback && len(t.group.sites) == 1 && path == wholeDataDir)
 	for _, f := range t.s.refs {
-		if t.registry != nil && path != raftDB {
-			f.stray[t] = t.shows(f)
-		}
 		if mayGoBack {
 			f.reached[t] = 0
 		}

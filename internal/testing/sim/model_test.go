@@ -65,8 +65,6 @@ type ref struct {
 	lapsed map[*site]string
 	// countsUntil is until when each site may count the tag for subscribe.keep, after a person or a fault has removed it.
 	countsUntil map[*site]time.Time
-	// stray has the digest that each site showed when its agent last lost its data.
-	stray map[*site]string
 }
 
 // ref returns the model of a tag, given as REPOSITORY:TAG.
@@ -85,7 +83,7 @@ func (s *sim) refLocked(name string) *ref {
 		values: map[*group][]string{}, times: map[*group][]time.Time{}, revisions: map[*group][]uint64{},
 		expired: map[*group]bool{},
 		reached: map[*site]int{}, pushedOver: map[*site]int{}, shown: map[*site][]string{}, lost: map[*site]bool{},
-		lapsed: map[*site]string{}, countsUntil: map[*site]time.Time{}, stray: map[*site]string{},
+		lapsed: map[*site]string{}, countsUntil: map[*site]time.Time{},
 	}
 	f.repo, f.tag, _ = strings.Cut(name, ":")
 	for _, g := range s.groups {
@@ -226,6 +224,6 @@ func (t *site) strays(f *ref) bool {
 
 // hasForgotten reports whether a tag has not moved since an agent of the registry lost its data. s.mu is held.
 func (t *site) hasForgotten(f *ref) bool {
-	forgot := func(user *site) bool { return f.stray[user] != "" && f.stray[user] == t.shows(f) }
+	forgot := func(user *site) bool { return t.shows(f) != "" && user.tagsAtLoss[f.name] == t.shows(f) }
 	return slices.ContainsFunc(t.registryUsers(), forgot)
 }

@@ -133,6 +133,10 @@ func (p *clientPull) checkEnd(img *image, err error) {
 	}
 	answer, isAnswer := errors.AsType[*refusal](err)
 	hasFault := g.traffic.faults > 0 || g.pathImpairedSince(p.began)
+	overlaps := !p.isSettled() || !p.isAdmitted || !p.knowsLogin()
+
+	// Any of these causes can also break a pull off.
+	isOneOf := func(statuses ...int) bool { return !isAnswer || slices.Contains(statuses, answer.status) }
 	switch {
 	case err == nil && slices.Contains(p.stored, wanted):
 		s.reach(imagePulled)
@@ -149,14 +153,18 @@ func (p *clientPull) checkEnd(img *image, err error) {
 		if answer.status == http.StatusServiceUnavailable && !hasCause {
 			s.violated("explained: %s is postponed without a fault: %v", p, err)
 		}
-	case s.excused(pullOverlaps, !p.isSettled() || !p.isAdmitted || !p.knowsLogin()):
-	case s.excused(lossUnnoticed, p.hadLoss || p.hasLoss()):
-	case s.excused(errorByFault, g.impairedSince(p.began)):
+	case s.excused(pullOverlaps, overlaps && isOneOf(http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound)):
+	case s.excused(lossUnnoticed, (p.hadLoss || p.hasLoss()) && isOneOf(http.StatusNotFound)):
+	case s.excused(errorByFault, g.impairedSince(p.began) && isOneOf(faultStatuses...)):
 	case s.excused(pullBrokenOff, !isAnswer && hasFault):
 	default:
 		s.violated("explained: %s fails without a reason: %v", p, err)
 	}
 }
+
+// faultStatuses are the answers to a pull that a fault at the site can explain. An agent that has lost its data knows neither
+// the images nor the logins.
+var faultStatuses = []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusServiceUnavailable}
 
 // pathHadBudgetSince reports whether a budget may have slowed the links down to the group since a time. s.mu is held.
 func (g *group) pathHadBudgetSince(since time.Time) bool {

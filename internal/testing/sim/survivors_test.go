@@ -222,7 +222,7 @@ func (s *sim) isLeftOpen(f *ref, g *group) bool {
 	switch {
 	case !s.restored:
 		return false
-	case recovery.IsUnknownAt(f.record, g.path): // the admin has to choose an image for it
+	case recovery.IsUnknownAt(f.record, g.path) && s.mayAwaitChoice(f, g):
 	case !g.demands(f.repo): // nobody has returned the group's value, and it needs none
 	case s.excused(demandChanges, g.wavers && isSecret(f.repo)):
 	case s.excused(onlyInBackup, f.onlyAtHeadquarters):
@@ -230,6 +230,17 @@ func (s *sim) isLeftOpen(f *ref, g *group) bool {
 		return false
 	}
 	return true
+}
+
+// mayAwaitChoice reports whether an undecided record may give a group its value until the admin chooses an image. That must
+// be the backup's value, a later one, or nothing in place of a purged image. s.mu is held.
+func (s *sim) mayAwaitChoice(f *ref, g *group) bool {
+	digest := catalog.ShownBy(f.record, g.path)
+	since := f.values[g][f.indexAt(g, s.backup.Position().GetRevision()):]
+
+	saved := s.images[since[0]]
+	wasPurged := saved != nil && !saved.purgeChanged.IsZero()
+	return slices.Contains(since, digest) || digest == "" && wasPurged
 }
 
 // restore returns a rollout to its state in the backup. If it was active there, it must wait for a person now, or be
