@@ -74,7 +74,7 @@ func (a *app) catalogRestoreCommand() *cobra.Command {
 "fanoutctl backup" or from "fanoutctl catalog save". Of a backup, only the catalog is sent.
 Headquarters must not have published anything yet.
 
-The restored catalog starts a new epoch at the saved revision. The command waits up to a minute for
+The restored catalog starts a new epoch with its records. The command waits up to a minute for
 the groups, takes back the signed changes that they know, and lets them follow. No tag moves back.
 Policies, plans and budgets are those of the file, so apply later ones again. To review all that
 before the groups follow, use "fanoutctl restore" and "fanoutctl restore --finish" instead.

@@ -166,7 +166,7 @@ func (m *Machine) checkTakeBack(request *catalogv1.TakeBack, stored *catalogv1.R
 	}
 
 	// At the newer feature levels, the leader checks for purged images, since the machine would refuse too many.
-	// A purge does not apply while another tag has the image. But purges are taken back first, so the image looks
+	// A purge does not apply while another tag has the image. But older groups return purges first, so the image looks
 	// purged until that tag is back.
 	if m.level >= feature.RecoverKeptImages {
 		return nil

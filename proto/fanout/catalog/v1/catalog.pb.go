@@ -5367,7 +5367,7 @@ func (x *AcceptEpoch) GetEpoch() string {
 }
 
 // RestoreCatalog restores a saved catalog in several parts. With the last part, the catalog starts a new
-// epoch at the saved revision. Groups that had followed the saved catalog up to there can continue.
+// epoch, which continues the saved one. Groups that had followed the saved catalog can continue.
 type RestoreCatalog struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// id is the random ID of the restore.

@@ -17,7 +17,7 @@ import (
 // InEpochOf returns the state with only those revisions that are valid in the epoch of snap.
 //
 // An epoch is one history of the catalog, and its ancestors are the earlier epochs that it continues. After
-// headquarters was rebuilt or restored from an old backup, the same revision numbers belong to other changes.
+// headquarters was rebuilt, or restored below feature level 12, the same revision numbers belong to other changes.
 //
 // So a revision becomes 0 if its epoch is not an ancestor of the current epoch, or if that ancestor ended before
 // the revision. For example, after a backup at revision 100 was restored, revision 90 stays, and 110 becomes 0. The

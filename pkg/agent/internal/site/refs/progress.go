@@ -268,7 +268,7 @@ func (t *Table) Dismiss(ref catalog.Ref, revision uint64) {
 			return
 		}
 
-		// After a restore of headquarters, the current record can have a lower revision than the pending one.
+		// After a restore of headquarters, a record from the backup can have a lower revision than the pending one.
 		// So the ref is also synced if revision is that of the current record.
 		if record, _ := t.deps.Desired.Record(ref); record != nil && record.GetRevision() == revision {
 			e.pending = nil

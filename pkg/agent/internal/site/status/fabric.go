@@ -144,8 +144,8 @@ func (f Fabric) isReceiving(path string, health *treev1.GroupHealth, repo string
 func isHeadquarters(group string) bool { return grouppath.Parent(group) == "" }
 
 // hasOtherEpoch reports whether the revision in a site's report belongs to another epoch of the catalog than
-// that of its group. This happens if a member is away while its group follows a restored headquarters, which
-// uses the lost revision numbers again.
+// that of its group. This happens if a member is away while its group follows a restored headquarters. Below
+// feature level 12, that one uses the lost revision numbers again.
 func hasOtherEpoch(site *treev1.SiteHealth, group *treev1.GroupHealth) bool {
 	siteEpoch := site.GetEpochChecksum()
 	groupEpoch := recovery.EpochChecksum(group.GetPosition().GetEpoch())
