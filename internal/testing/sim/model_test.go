@@ -7,8 +7,6 @@ import (
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/internal/rules/recovery"
 )
 
 const pinPrefix = "fanout-pin."
@@ -50,6 +48,8 @@ type ref struct {
 	// survives has the index of the value that each group's province knew then. knownBy are the provinces with the last record.
 	survives map[*group]int
 	knownBy  []*group
+	// awaitsChoice is set while a restored record lacks the value of some group, until the admin's choice has reached that group.
+	awaitsChoice bool
 	// ownChoices are the images that a restored record may give to headquarters, until somebody has chosen one.
 	ownChoices []string
 
@@ -149,7 +149,7 @@ func (f *ref) isUntouchedSince(hq *group, since time.Time) bool {
 }
 
 func (f *ref) isChanging() bool {
-	return len(f.orders) > 0 || f.restored || recovery.IsUndecided(f.record)
+	return len(f.orders) > 0 || f.restored || f.awaitsChoice
 }
 
 func (f *ref) isVersion() bool { return strings.HasPrefix(f.tag, versionPrefix) }

@@ -97,6 +97,9 @@ func (s *sim) observe(snap *catalog.Snapshot) {
 func (s *sim) observeRecord(f *ref, rec *catalogv1.Record) {
 	f.record = rec
 	f.changes++
+	f.awaitsChoice = slices.ContainsFunc(s.groups, func(g *group) bool {
+		return g.demands(f.repo) && recovery.IsUnknownAt(rec, g.path)
+	})
 	if f.isPin() {
 		s.observePin(rec)
 	}
