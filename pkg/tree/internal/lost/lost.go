@@ -104,35 +104,57 @@ func (r Records) Decide(snap *catalog.Snapshot, tree Tree) (changes []*catalogv1
 		if isSettled(history, restored, n.record) {
 			continue
 		}
-		var change *catalogv1.TakeBack
-		switch shown, complete := n.shown(restored, n.subscribers(tree)); {
-		case len(shown) == 1 && complete:
-			change = n.takeBack(history, shown[0].GetDigest(), n.pushedTo(restored, tree.Groups, tree.Headquarters))
-			rollout := recovery.LastRollout(restored).GetRollout()
-			change.KeepRollouts = snap.Rollout(rollout) != nil && hasSameRollout(restored, n.record) && !differs(restored, shown)
-		case !differs(restored, shown) && hasSameRollout(restored, n.record):
-			change = n.addReached(snap) // the backup gives each group that has answered what it shows
-		case n.continuesRollout(snap, shown):
-			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown, Rollout: snap.ActiveRollout(ref).GetId()})
-			change = n.addReached(snap)
-		case n.canBeUndecided(snap):
-			if !complete {
-				shown = append(shown, r.earlierImages(snap, n)...)
-			}
-			change = n.keepUndecided(n.candidates(nil, shown), lastPush(n.record, tree.Headquarters))
-		default:
-			undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown})
+
+		change, open := r.decideRef(snap, tree, n)
+		if open != nil {
+			undecided = append(undecided, open)
 		}
 		if change == nil || r.bringsPurged(snap, n, change) {
 			continue
 		}
+
 		changes = append(changes, change)
 		if change.Undecided {
 			undecided = append(undecided, Describe(snap, change.Record))
 		}
 	}
+
 	slices.SortStableFunc(changes, func(x, y *catalogv1.TakeBack) int { return cmp.Compare(x.Record.Revision, y.Record.Revision) })
 	return changes, undecided
+}
+
+// decideRef returns the change for one ref, or nil. open is set if a person must act although the change lists no candidates.
+func (r Records) decideRef(snap *catalog.Snapshot, tree Tree, n *newest) (change *catalogv1.TakeBack, open *treev1.NewerRef) {
+	ref := catalog.RefOf(n.record)
+	restored, _ := snap.Get(ref)
+	shown, isComplete := n.shown(restored, n.subscribers(tree))
+	backupAgrees := hasSameRollout(restored, n.record) && !differs(restored, shown)
+
+	switch {
+	case len(shown) == 1 && isComplete:
+		// All groups have one image.
+		pushedTo := n.pushedTo(restored, tree.Groups, tree.Headquarters)
+		change = n.takeBack(recovery.HistoryOf(snap), shown[0].GetDigest(), pushedTo)
+		hasRollout := snap.Rollout(recovery.LastRollout(restored).GetRollout()) != nil
+		change.KeepRollouts = hasRollout && backupAgrees
+		return change, nil
+
+	case backupAgrees:
+		// The backup gives each group that has answered what it shows.
+		return n.addReached(snap), nil
+
+	case n.continuesRollout(snap, shown):
+		// The restored rollout decides, once a person resumes it or rolls it back.
+		open = &treev1.NewerRef{Ref: ref.String(), Images: shown, Rollout: snap.ActiveRollout(ref).GetId()}
+		return n.addReached(snap), open
+
+	case n.canBeUndecided(snap):
+		if !isComplete {
+			shown = append(shown, r.earlierImages(snap, n)...)
+		}
+		return n.keepUndecided(n.candidates(nil, shown), lastPush(n.record, tree.Headquarters)), nil
+	}
+	return nil, &treev1.NewerRef{Ref: ref.String(), Images: shown}
 }
 
 // takeBack returns the change that gives all groups one image of the record.

@@ -243,8 +243,7 @@ func (l *loss) followTag(province, group, tag string) {
 	}
 	l.serves[groupTag{group, tag}] = wanted
 
-	wasPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, served) }
-	if wanted == "" && slices.ContainsFunc(l.history[:l.newest()+1], wasPurged) {
+	if wanted == "" && l.wasPurged(served) {
 		return
 	}
 	if !l.wasGivenSince(max(l.backup, l.reached[province]), group, tag, wanted) {
@@ -326,17 +325,25 @@ func (l *loss) checkTags() {
 	}
 }
 
-// checkNotDeleted checks that a group loses the backup's image of a tag only if the tag was deleted, or the image was purged.
+// checkNotDeleted checks that a group loses a tag only if the tag was deleted, or one of its images was purged.
 func (l *loss) checkNotDeleted(tag string) {
 	rec := recordOf(l.restored.Snapshot(), tag)
 	for _, group := range groups {
-		saved := l.given(l.backup, group, tag)
-		wasPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, saved) }
-		mayBeGone := l.wasGivenSince(l.backup, group, tag, "") || slices.ContainsFunc(l.history[:l.newest()+1], wasPurged)
+		mayBeGone := false
+		for state := l.backup; state <= l.newest(); state++ {
+			digest := l.given(state, group, tag)
+			mayBeGone = mayBeGone || digest == "" || l.wasPurged(digest)
+		}
+
 		if catalog.ShownBy(rec, group) == "" && !mayBeGone {
 			l.t.Fatalf("%s has lost %s, which nobody has deleted", group, tag)
 		}
 	}
+}
+
+// wasPurged reports whether the purge of an image had taken effect in a state that has survived.
+func (l *loss) wasPurged(digest string) bool {
+	return slices.ContainsFunc(l.history[:l.newest()+1], func(snap *catalog.Snapshot) bool { return snap.Purged(repository, digest) })
 }
 
 // checkKeptImages checks that no part of a late answer lets a purge take effect that never did. The sites of the other
@@ -344,7 +351,6 @@ func (l *loss) checkNotDeleted(tag string) {
 func (l *loss) checkKeptImages(province string) {
 	for _, image := range images {
 		digest := digestOf(image)
-		wasPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, digest) }
 		isServed := false
 		for key := range l.serves {
 			staysThere := l.given(l.reached[province], key.group, key.tag) == digest && l.given(l.newest(), key.group, key.tag) == digest
@@ -353,7 +359,7 @@ func (l *loss) checkKeptImages(province string) {
 			}
 		}
 
-		if isServed && wasPurged(l.restored.Snapshot()) && !slices.ContainsFunc(l.history, wasPurged) {
+		if isServed && l.restored.Snapshot().Purged(repository, digest) && !l.wasPurged(digest) {
 			l.t.Fatalf("%s is purged during the answer of %s, which serves it", image, province)
 		}
 	}

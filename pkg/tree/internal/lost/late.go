@@ -1,0 +1,211 @@
+package lost
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// This file adds the answers that arrive after the end of the restore. Sites have followed the restored records by then,
+// and people may have changed them.
+
+// DecideLate returns the changes for the records that one child has returned after the end of the restore.
+func (r Records) DecideLate(snap *catalog.Snapshot, tree Tree) []*catalogv1.TakeBack {
+	unknown := r
+	unknown.byRef = map[catalog.Ref]*newest{}
+
+	var changes []*catalogv1.TakeBack
+	for _, ref := range slices.SortedFunc(maps.Keys(r.byRef), catalog.Ref.Compare) {
+		n := r.byRef[ref]
+		current, known := snap.Get(ref)
+		if !known { // it can replace nothing
+			unknown.byRef[ref] = n
+			continue
+		}
+
+		change := n.answerLate(snap, current, tree, r.earlierImages(snap, n))
+		if change != nil && !r.bringsPurged(snap, n, change) {
+			change.Expect = current.GetRevision()
+			changes = append(changes, change)
+		}
+	}
+
+	added, _ := unknown.Decide(snap, tree)
+	return append(added, changes...)
+}
+
+// answerLate adds the child's groups to the candidates of a tag, and settles it if all groups then agree. It moves no other
+// group. Such a group may show the backup's image because of a later rollback, and no longer knows that. earlier is the result of
+// earlierImages.
+func (n *newest) answerLate(
+	snap *catalog.Snapshot, current *catalogv1.Record, tree Tree, earlier []*treev1.ShownImage,
+) *catalogv1.TakeBack {
+	history := recovery.HistoryOf(snap)
+	groups := n.subscribers(tree)
+	if catalog.IsPin(current) {
+		return n.widenPin(history, current, groups)
+	}
+
+	shown := n.newsFor(snap, current, groups)
+	switch {
+	case len(shown) == 0:
+		return cmp.Or(n.addReached(snap), n.addPromotion(history, current), n.confirm(history, current))
+	case n.continuesRollout(snap, shown):
+		return n.addReached(snap)
+	case !n.canBeUndecided(snap):
+		return nil
+	}
+
+	// If somebody has chosen an image since the restore, the answer is a conflict, which no agreement settles.
+	candidates := n.candidates(candidatesOf(current), slices.Concat(shown, earlier))
+	push := lastPush(current, tree.Headquarters)
+	agreed := commonCandidate(candidates, groups)
+	if agreed == nil || isDecidedAnew(history, current) {
+		return n.keepUndecided(candidates, push)
+	}
+
+	digest := agreed.GetTarget().GetDigest()
+	change := n.takeBack(history, digest, []string{tree.Headquarters})
+	if len(push) > 0 && push[0].GetTarget().GetDigest() != digest {
+		change.Record.Releases = push
+	}
+	return change
+}
+
+// commonCandidate returns the candidate that names all groups, or nil.
+func commonCandidate(candidates []*catalogv1.Release, groups []*catalogv1.Group) *catalogv1.Release {
+	for _, candidate := range candidates {
+		isLeftOut := func(g *catalogv1.Group) bool { return !slices.Contains(candidate.Groups, g.GetPath()) }
+		if !slices.ContainsFunc(groups, isLeftOut) {
+			return candidate
+		}
+	}
+	return nil
+}
+
+// addPromotion takes back a promotion that has moved no tag, such as that of a version to its own tag. It still keeps the image
+// from subscribe.keep. addPromotion returns nil if the child knows of no such promotion that the record lacks.
+func (n *newest) addPromotion(history recovery.History, current *catalogv1.Record) *catalogv1.TakeBack {
+	digest := catalog.TagDigest(current)
+	hasSameImage := catalog.TagDigest(n.record) == digest && hasOnlyImage(n.record, digest)
+	wasPromoted := len(current.GetReleases()) > 0 || current.GetLifecycle().GetPromotedAt() != nil
+	if !hasSameImage || wasPromoted || n.record.GetLifecycle().GetPromotedAt() == nil {
+		return nil
+	}
+	promotion := flatten(n.record, digest, nil).GetLifecycle()
+	rec := proto.CloneOf(current)
+	rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
+	rec.Lifecycle.PromotedAt, rec.Lifecycle.PromotedForAllAt = promotion.PromotedAt, promotion.PromotedForAllAt
+	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, digest)}
+}
+
+// confirm notes that an image was chosen again after the backup. The older purge that another child returns later
+// must not remove it. confirm returns nil unless the record is newer, and both records have only that image.
+func (n *newest) confirm(history recovery.History, current *catalogv1.Record) *catalogv1.TakeBack {
+	digest := catalog.TagDigest(current)
+	hasRollouts := NamesGroups(n.record) || NamesGroups(current)
+	if digest == "" || digest != catalog.TagDigest(n.record) || hasRollouts {
+		return nil
+	}
+
+	decided := n.decision(digest)
+	if history.Compare(decided, history.DecisionFor(current, digest)) <= 0 {
+		return nil
+	}
+	return &catalogv1.TakeBack{Record: current, Decided: decided}
+}
+
+// widenPin adds the child's groups that have a pin in a staged repository to its record. It returns nil if none is missing.
+func (n *newest) widenPin(history recovery.History, current *catalogv1.Record, groups []*catalogv1.Group) *catalogv1.TakeBack {
+	var missing []string
+	for _, g := range groups {
+		path := g.GetPath()
+		hasPin := grouppath.Within(path, n.children[0]) && catalog.ShownBy(n.record, path) != ""
+		if hasPin && catalog.ShownBy(current, path) == "" {
+			missing = append(missing, path)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	rec := proto.CloneOf(current)
+	release := rec.Releases[0] // a pin that leaves out a group has one
+	release.Groups = slices.Sorted(slices.Values(slices.Concat(release.Groups, missing)))
+	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, "")}
+}
+
+// newsFor returns what the child's groups show, if that changes the record at headquarters.
+func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, groups []*catalogv1.Group) (shown []*treev1.ShownImage) {
+	history := recovery.HistoryOf(snap)
+	isNewer := history.Compare(lastDecision(history, current), ChangeOf(n.record)) < 0
+	// The restore may have been finished a second time since the current image was pushed.
+	ranBeside := n.wasChosenAfter(snap.Recovery().GetFinishedAt()) || n.wasChosenAfter(current.GetPublishedAt())
+	isConflict := ranBeside && snap.ActiveRollout(catalog.RefOf(current)) == nil
+
+	isNews := isNewer && n.mayChangeOthers(current, groups)
+	for _, g := range groups {
+		path := g.GetPath()
+		if !grouppath.Within(path, n.children[0]) || recovery.IsUnknownAt(n.record, path) {
+			continue
+		}
+
+		digest := catalog.ShownBy(n.record, path)
+		rollback := recovery.Find(current.GetLifecycle().GetWithdrawn(), digest)
+		if history.Compare(rollback, ChangeOf(n.record)) > 0 {
+			continue // it was rolled back since the restore
+		}
+
+		isCandidate := slices.ContainsFunc(candidatesOf(current), func(l *catalogv1.Release) bool {
+			return l.GetTarget().GetDigest() == digest
+		})
+		isUnheardOf := !hasImage(current, digest) && !slices.Contains(current.GetHistory(), digest)
+		isRival := isConflict && isUnheardOf
+		if !isNewer && !isCandidate && !isRival {
+			continue
+		}
+
+		shown = append(shown, &treev1.ShownImage{Digest: digest, Groups: []string{path}})
+		if recovery.IsUnknownAt(current, path) || catalog.ShownBy(current, path) != digest {
+			isNews = true
+		}
+	}
+
+	if !isNews {
+		return nil
+	}
+	return shown
+}
+
+// mayChangeOthers reports whether the record may give the groups of other children another image than current does.
+func (n *newest) mayChangeOthers(current *catalogv1.Record, groups []*catalogv1.Group) bool {
+	hasOneImage := hasOnlyImage(n.record, catalog.TagDigest(n.record))
+	if NamesGroups(n.record) && !hasOneImage {
+		release := recovery.LastRollout(n.record).GetTarget().GetDigest()
+		isRolledBack := recovery.Find(current.GetLifecycle().GetWithdrawn(), release) != nil
+		return !hasSameRollout(current, n.record) && !isRolledBack
+	}
+
+	// Any other record is the same for all groups.
+	differsAt := func(g *catalogv1.Group) bool {
+		return catalog.ShownBy(current, g.GetPath()) != catalog.ShownBy(n.record, g.GetPath())
+	}
+	return slices.ContainsFunc(groups, differsAt)
+}
+
+// wasChosenAfter reports whether somebody has pushed or promoted at the old headquarters after a time, which may be nil.
+func (n *newest) wasChosenAfter(t *timestamppb.Timestamp) bool {
+	at := cmp.Or(n.record.GetPushedAt(), n.record.GetPublishedAt())
+	if len(n.record.GetReleases()) > 0 {
+		at = n.record.GetLifecycle().GetPromotedAt()
+	}
+	return t != nil && at.AsTime().After(t.AsTime())
+}
