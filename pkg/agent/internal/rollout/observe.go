@@ -572,7 +572,13 @@ func (o *observer) refState(
 	verdict status.Verdict,
 ) (state string, reason *sentence.Sentence) {
 	pending := verdict.Pending
-	outage := cmp.Or(status.Outage(site, o.sites[site.GetGroup()]), o.sourceOutage(site, pending))
+
+	// A wave does not wait for the source of the image that it replaces, either.
+	outage := status.Outage(site, o.sites[site.GetGroup()])
+	isStuck := isUnreleased(g) && o.isStuckAtReplacedImage(r, g.GetGroup(), ref, pending)
+	if outage == nil && !isStuck {
+		outage = o.sourceOutage(site, pending)
+	}
 
 	// failures counts the failed attempts since the group was last released or rolled back.
 	// Failures during an outage of a registry are not caused by the release, so they do not count.
@@ -726,8 +732,9 @@ func (o *observer) isStuckAtReplacedImage(r *catalogv1.Rollout, group string, re
 	}
 
 	// A report also has no digest if the attempt has failed before it read the tag. The site may then have the
-	// previous image. But it asks a source for content only after that read.
-	hasReadTag := p.GetDigest() != "" || causes.IsSourceProblem(p.GetTrouble())
+	// previous image. But it asks a source for content, and meets a quota, only after that read.
+	isOverQuota := causes.Exact(p.GetTrouble()) == cause.Quota
+	hasReadTag := p.GetDigest() != "" || causes.IsSourceProblem(p.GetTrouble()) || isOverQuota
 	return hasReadTag && p.GetAttempts() >= states.FailedAttempts
 }
 

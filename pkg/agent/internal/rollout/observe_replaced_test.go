@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -39,6 +41,9 @@ func TestObserve_ReplacedImage(t *testing.T) {
 		{"it serves another image", staging, promoted, web, other, cause.SourcesUnreachable, many, staged},
 		{"it lacks the tag", staging, promoted, web, "", cause.ContentNowhere, many, staged},
 		{"its registry refuses the old image", staging, promoted, web, other, cause.Quota, many, staged},
+		{"it lacks the tag, and the old image is too large", staging, promoted, web, "", cause.Quota, many, staged},
+		{"the source of the old image is down", staging, promoted, web, other, cause.SourceSilent, many, staged},
+		{"the source of the new image is down", staging, promoted, web, assigned, cause.SourceSilent, many, pending},
 		{"a short failure", staging, promoted, web, other, cause.SourcesUnreachable, 1, pending},
 		{"it can't get the new image", staging, promoted, web, assigned, cause.SourcesUnreachable, many, failed},
 		{"it may not have read the tag", staging, promoted, web, "", cause.RegistryError, many, failed},
@@ -55,9 +60,17 @@ func TestObserve_ReplacedImage(t *testing.T) {
 			Reason:   x.cause,
 			Trouble:  &treev1.Trouble{Cause: x.cause},
 		}
+		sites := []*treev1.SiteHealth{{Site: "sz-a", Group: "hq/sz", RegistryType: "oci", State: "degraded", Revision: head}}
+		if x.cause == cause.SourceSilent {
+			source := &treev1.SiteHealth{Site: "hq-b", Group: "hq", RegistryType: "oci", State: "degraded", Revision: head}
+			source.RegistryFailingSince = timestamppb.Now()
+			source.Trouble = &treev1.Trouble{Cause: cause.RegistryError, Summary: "it is down"}
+			sites = append(sites, source)
+		}
+
 		o := NewObserver("hq", time.Now(), snap, FabricView{
 			Groups: []*treev1.GroupHealth{{Group: "hq"}, {Group: "hq/sz", Demand: audit.WholeCatalog()}},
-			Sites:  []*treev1.SiteHealth{{Site: "sz-a", Group: "hq/sz", RegistryType: "oci", State: "degraded", Revision: head}},
+			Sites:  sites,
 			Pending: func(_ string, ref catalog.Ref) *treev1.PendingRef {
 				if ref != x.ref {
 					return nil
