@@ -158,7 +158,8 @@ func (s *sim) isOrdered(f *ref, g *group, digest string) bool {
 		return true
 	}
 	for _, x := range slices.Backward(f.rollouts) {
-		if x.explains(f, g, digest) {
+		// The result of a restore is predicted. No rollout explains another one.
+		if !f.restored && x.explains(f, g, digest) {
 			return true
 		}
 	}

@@ -210,8 +210,8 @@ func (s *sim) endRecovery() {
 	}
 	for _, f := range s.allRefs() {
 		if f.restored {
-			f.restored = false
 			s.observeRecord(f, f.in(s.catalog))
+			f.restored = false
 		}
 	}
 	s.observeEffectivePurges()

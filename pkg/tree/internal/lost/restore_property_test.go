@@ -346,8 +346,8 @@ func (l *loss) wasPurged(digest string) bool {
 	return slices.ContainsFunc(l.history[:l.newest()+1], func(snap *catalog.Snapshot) bool { return snap.Purged(repository, digest) })
 }
 
-// checkKeptImages checks that no part of a late answer lets a purge take effect that never did. The sites of the other
-// provinces would remove the image at once.
+// checkKeptImages checks that no part of a late answer lets a purge take effect that is still suspended in the newest
+// state. The other sites would remove the image at once.
 func (l *loss) checkKeptImages(province string) {
 	for _, image := range images {
 		digest := digestOf(image)
@@ -359,7 +359,8 @@ func (l *loss) checkKeptImages(province string) {
 			}
 		}
 
-		if isServed && l.restored.Snapshot().Purged(repository, digest) && !l.wasPurged(digest) {
+		pin, _ := l.history[l.newest()].Get(catalog.PinRef(repository, digest))
+		if isServed && isSuspended(pin) && l.restored.Snapshot().Purged(repository, digest) && !l.wasPurged(digest) {
 			l.t.Fatalf("%s is purged during the answer of %s, which serves it", image, province)
 		}
 	}
