@@ -115,7 +115,9 @@ func TestSign_AllFields(t *testing.T) {
 	rec = signed(rec)
 	verify := func() error { return d.VerifyRecord(rec, "hq/gd/sz", now) }
 	each(t, rec, unsigned, verify)
-	unknownToOlder := map[protoreflect.Name]bool{"promoted_at": true, "promoted_for_all_at": true, "decisions": true, "withdrawn": true}
+	unknownToOlder := map[protoreflect.Name]bool{
+		"promoted_at": true, "promoted_for_all_at": true, "decisions": true, "withdrawn": true, "purge_suspended": true,
+	}
 	each(t, rec.Lifecycle, unknownToOlder, verify)
 	other := signed(record())
 	if other.Lifecycle = rec.Lifecycle; !errors.Is(d.VerifyRecord(other, "hq/gd/sz", now), trust.ErrForged) {

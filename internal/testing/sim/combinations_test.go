@@ -237,6 +237,7 @@ func TestRestoreAfterARolloutHasEndedHalfway(t *testing.T) {
 		s.destroyHeadquarters()
 		s.restore(saved)
 		s.sleep(30 * time.Second)
+		s.awaitFollowers()
 		s.convergeAt(s.sites[1:])
 		s.cleanUp(p.r)
 	})

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -152,9 +153,26 @@ func TestPurge_KeepsImageOfAnotherRecord(t *testing.T) {
 		s.wantState(time.Second, purge, states.PurgeKept)
 		s.wantPresent(true, leak)
 
+		// The purge takes effect with a new revision.
 		s.node.Purge(other)
+		purge, _ = s.node.Catalog().Get(catalog.RefOf(purge))
 		s.wantState(time.Second, purge, states.PurgeAwaitsGC)
 		s.wantPresent(false, leak)
+	})
+}
+
+// The site's catalog lacks the record for which headquarters has suspended the purge.
+func TestPurge_KeepsImageOfMissingRecord(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		leak := s.push("")
+		lifecycle := &catalogv1.Lifecycle{Purged: []string{leak.Digest}, PurgeSuspended: []string{leak.Digest}}
+		purge := &catalogv1.Record{Repository: "app", Tag: "leak", Deleted: true, Lifecycle: lifecycle}
+
+		rm := &removal{Purger: s.Purger, rec: purge, repo: "app", digest: leak.Digest}
+		if state, err := rm.remove(t.Context()); state != states.PurgeKept || err != nil {
+			t.Errorf("the state is %q: %v", state, err)
+		}
+		s.wantPresent(true, leak)
 	})
 }
 
