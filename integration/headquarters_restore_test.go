@@ -10,6 +10,9 @@ import (
 	"testing"
 )
 
+// afterRestore is by how much the revisions continue higher after a restore.
+const afterRestore = 1 << 32
+
 // foreign waits until tree reports that a group has a foreign epoch and how to accept it, with the given
 // words.
 func foreign(hq, child *site, words ...string) {
@@ -34,8 +37,9 @@ func foreign(hq, child *site, words ...string) {
 }
 
 type restoredDoc struct {
-	Epoch, From       string
-	Revision, Records int
+	Epoch, From string
+	Revision    uint64
+	Records     int
 }
 
 type acceptedDoc struct {
@@ -99,7 +103,7 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 			}
 			var restored restoredDoc
 			other.ctlJSON(&restored, "catalog", "restore", backup) // at a member that is not the root
-			if restored.Revision != 3 || restored.Records != 3 || restored.From != saved.Epoch || restored.Epoch == saved.Epoch {
+			if restored.Revision != afterRestore+3 || restored.Records != 3 || restored.From != saved.Epoch || restored.Epoch == saved.Epoch {
 				t.Errorf("restored: %+v after %+v", restored, saved)
 			}
 			// This group is ahead of the backup, and has a base with a higher revision than what arrives now.
@@ -185,7 +189,7 @@ func TestHeadquartersAdoptsFromAProvince_Long(t *testing.T) {
 	hq.requireCtlFails("app/**", "catalog", "adopt", "--from", gd.fabric)
 	var restored restoredDoc
 	hq.ctlJSON(&restored, "catalog", "adopt", "--from", fs.fabric)
-	if restored.Revision != 2 || restored.Records != 2 {
+	if restored.Revision != afterRestore+2 || restored.Records != 2 {
 		t.Errorf("adopted: %+v", restored)
 	}
 	next := push(t, hq, "app/web:2", image(t, 1<<16, 1))
