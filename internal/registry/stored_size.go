@@ -44,9 +44,9 @@ var ErrCutShort = errors.New("the registry does not send the end of the blob")
 //
 //   - The registry lacks the blob, is busy or is down: StoredSize returns that error.
 //   - The failure looks like a damaged file: it returns ErrCutShort.
-//   - The read is inconclusive: it trusts the stated size, and returns no error.
+//   - Two reads are inconclusive: it trusts the stated size, and returns no error.
 //
-// For a while after an inconclusive read, and if size is not positive, StoredSize only calls StatBlob.
+// For a while after that, and if size is not positive, StoredSize only calls StatBlob.
 func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64) (int64, error) {
 	if size <= 0 || c.lastByteReads.isPaused() {
 		return c.StatBlob(ctx, repo, digest)
@@ -55,6 +55,27 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 		return 0, err
 	}
 
+	// The first read may have failed only because the registry was out of reach for a moment.
+	statedSize, err := c.checkLastByte(ctx, repo, digest, size)
+	if errors.Is(err, errInconclusive) {
+		statedSize, err = c.checkLastByte(ctx, repo, digest, size)
+	}
+	if !errors.Is(err, errInconclusive) {
+		return statedSize, err
+	}
+
+	// Pause further reads, and trust the stated size.
+	if beganPause := c.lastByteReads.noteFailure(); beganPause {
+		c.log.Warn("the last byte of a blob can't be read, so damaged files may go unnoticed", "error", err)
+	}
+	return statedSize, nil
+}
+
+// errInconclusive means that a read has neither succeeded nor shown damage, although the registry has answered afterwards.
+var errInconclusive = errors.New("the read is inconclusive")
+
+// checkLastByte makes one attempt of StoredSize. It also returns the stated size with errInconclusive.
+func (c *Client) checkLastByte(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	readCtx, cancel := context.WithTimeout(ctx, lastByteTimeout)
 	defer cancel()
 	statedSize, readErr := c.readLastByte(readCtx, repo, digest, size)
@@ -83,12 +104,7 @@ func StoredSize(ctx context.Context, c *Client, repo, digest string, size int64)
 	if suggestsDamagedFile(readErr) {
 		return statedSize, fmt.Errorf("blob %s: %w", digest, ErrCutShort)
 	}
-
-	// The read is inconclusive, so pause further reads and trust the stated size.
-	if beganPause := c.lastByteReads.noteFailure(); beganPause {
-		c.log.Warn("the last byte of a blob can't be read, so damaged files may go unnoticed", "error", readErr)
-	}
-	return statedSize, nil
+	return statedSize, fmt.Errorf("%w: %w", errInconclusive, readErr)
 }
 
 // isFromStorage reports whether a read has failed at the storage to which the registry has redirected it, and not

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -41,27 +42,38 @@ func TestStoredSize(t *testing.T) {
 			serve(blob, 10)(w, r)
 		}
 	}
+	failOnce := func(h http.HandlerFunc) http.HandlerFunc {
+		var hasFailed atomic.Bool
+		return func(w http.ResponseWriter, r *http.Request) {
+			if !hasFailed.Swap(true) {
+				w.WriteHeader(http.StatusGatewayTimeout)
+				return
+			}
+			h(w, r)
+		}
+	}
 	for name, c := range map[string]struct {
 		get  http.HandlerFunc
 		want error
 	}{
-		"intact":                  {serve(blob, 10), nil},
-		"cut":                     {serve("01", 10), ErrCutShort},
-		"cut, behind a proxy":     {answer(http.StatusBadGateway), ErrCutShort},
-		"missing":                 {answer(http.StatusNotFound), ErrNotFound},
-		"outage":                  {answer(http.StatusServiceUnavailable), ErrUnavailable},
-		"no ranges":               {ignoreRange(serve(blob, 10)), nil},
-		"no ranges, cut":          {ignoreRange(serve("01", 10)), ErrCutShort},
-		"storage":                 {redirect(serve(blob, 10)), nil},
-		"storage, cut":            {redirect(serve("01", 2)), ErrCutShort},
-		"storage, missing":        {redirect(answer(http.StatusNotFound)), ErrCutShort},
-		"storage is not followed": {http.RedirectHandler("ftp://127.0.0.1:1/blob", http.StatusFound).ServeHTTP, nil},
-		"storage is down":         {answer(http.StatusInternalServerError), ErrUnavailable},
-		"ranges fail":             {failRanges(http.StatusInternalServerError), ErrCutShort},
-		"ranges are refused":      {failRanges(http.StatusNotImplemented), nil},
-		"proxy gives up":          {answer(http.StatusGatewayTimeout), nil},
-		"rate limit":              {answer(http.StatusTooManyRequests), ErrTooMany},
-		"storage refuses agents":  {redirect(answer(http.StatusForbidden)), nil},
+		"intact":                    {serve(blob, 10), nil},
+		"cut":                       {serve("01", 10), ErrCutShort},
+		"cut, behind a proxy":       {answer(http.StatusBadGateway), ErrCutShort},
+		"missing":                   {answer(http.StatusNotFound), ErrNotFound},
+		"outage":                    {answer(http.StatusServiceUnavailable), ErrUnavailable},
+		"no ranges":                 {ignoreRange(serve(blob, 10)), nil},
+		"no ranges, cut":            {ignoreRange(serve("01", 10)), ErrCutShort},
+		"storage":                   {redirect(serve(blob, 10)), nil},
+		"storage, cut":              {redirect(serve("01", 2)), ErrCutShort},
+		"storage, missing":          {redirect(answer(http.StatusNotFound)), ErrCutShort},
+		"storage is not followed":   {http.RedirectHandler("ftp://127.0.0.1:1/blob", http.StatusFound).ServeHTTP, nil},
+		"storage is down":           {answer(http.StatusInternalServerError), ErrUnavailable},
+		"ranges fail":               {failRanges(http.StatusInternalServerError), ErrCutShort},
+		"ranges are refused":        {failRanges(http.StatusNotImplemented), nil},
+		"proxy gives up":            {answer(http.StatusGatewayTimeout), nil},
+		"cut, after a short outage": {failOnce(serve("01", 10)), ErrCutShort},
+		"rate limit":                {answer(http.StatusTooManyRequests), ErrTooMany},
+		"storage refuses agents":    {redirect(answer(http.StatusForbidden)), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
