@@ -22,9 +22,9 @@ const (
 	// maxWholeRead is the size of the largest blob that is read to its end if the registry ignores the Range
 	// header.
 	maxWholeRead = 1 << 20
-	// lastByteTimeout limits the time for reading the last byte. Some registries read the whole blob to serve
+	// lastByteTimeout limits each of the two reads of the last byte. Some registries read the whole blob to serve
 	// that byte, and a firewall may drop the packets to the storage. The read of a damaged file fails at once.
-	lastByteTimeout = 5 * time.Second
+	lastByteTimeout = 4 * time.Second
 	// minReadPause and maxReadPause limit the pause that follows an inconclusive read, which has neither
 	// succeeded nor shown damage. During the pause, StoredSize reads no blobs. The pause lasts as long as such
 	// reads have been failing, so a registry that was only slow for a moment is soon checked again.
