@@ -104,7 +104,8 @@ func (n *newest) addPromotion(history recovery.History, current *catalogv1.Recor
 	promotion := flatten(n.record, digest, nil).GetLifecycle()
 	rec := proto.CloneOf(current)
 	rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
-	rec.Lifecycle.PromotedAt, rec.Lifecycle.PromotedForAllAt = promotion.PromotedAt, promotion.PromotedForAllAt
+	rec.Lifecycle.PromotedAt = promotion.PromotedAt
+	rec.Lifecycle.PromotedForAllAt = promotion.PromotedForAllAt
 	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, digest)}
 }
 

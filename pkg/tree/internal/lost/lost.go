@@ -260,7 +260,9 @@ func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (i
 	if recovery.LastRollout(n.record) == nil {
 		return []*treev1.ShownImage{{Digest: catalog.TagDigest(n.record)}}, true
 	}
-	byDigest, complete := map[string][]string{}, true
+
+	byDigest := map[string][]string{}
+	complete = true
 	for _, g := range groups {
 		digest, known := n.shownBy(restored, g.GetPath())
 		if known {
@@ -317,12 +319,17 @@ func differs(restored *catalogv1.Record, shown []*treev1.ShownImage) bool {
 // flatten returns a record whose base is the image with a digest. Of its releases, only a later staged push stays.
 func flatten(rec *catalogv1.Record, digest string, pushedTo []string) *catalogv1.Record {
 	out := proto.CloneOf(rec)
-	out.Releases, out.Signature, out.Deleted = nil, nil, digest == ""
+	out.Releases = nil
+	out.Signature = nil
+	out.Deleted = digest == ""
+
 	if image := imageOf(rec, digest); image.Descriptor != nil {
-		out.Target, out.Referrers = image.Descriptor, image.Referrers
+		out.Target = image.Descriptor
+		out.Referrers = image.Referrers
 	}
 	if out.Lifecycle != nil && recovery.LastRollout(rec) != nil && digest != "" {
-		out.Lifecycle.PromotedForAllAt, out.Lifecycle.ExpiredAt = out.Lifecycle.PromotedAt, nil
+		out.Lifecycle.PromotedForAllAt = out.Lifecycle.PromotedAt
+		out.Lifecycle.ExpiredAt = nil
 	}
 	for i, l := range rec.GetReleases() {
 		// A rollout that has brought the image to all groups has also replaced the earlier pushes at headquarters.

@@ -154,7 +154,9 @@ func hasImage(rec *catalogv1.Record, digest string) bool {
 func Describe(snap *catalog.Snapshot, rec *catalogv1.Record) *treev1.NewerRef {
 	policy := snap.PolicyFor(rec.GetRepository())
 	out := &treev1.NewerRef{
-		Ref: catalog.RefOf(rec).String(), Plan: policy.GetPlan(), NeedsApproval: policy.GetApproval() == catalog.ApprovalRequired,
+		Ref:           catalog.RefOf(rec).String(),
+		Plan:          policy.GetPlan(),
+		NeedsApproval: policy.GetApproval() == catalog.ApprovalRequired,
 	}
 	for _, l := range slices.Backward(rec.GetReleases()) {
 		if recovery.IsCandidate(l) {
