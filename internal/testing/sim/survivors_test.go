@@ -90,7 +90,19 @@ func (s *sim) provincesWith(f *ref) []*group {
 		if province.wavers && isSecret(f.repo) {
 			return f.in(s.survivors[province]) != nil
 		}
-		return province.demands(f.repo)
+		return province.demands(f.repo) && !s.hasForgottenDemand(province, f.repo)
+	})
+}
+
+// hasForgottenDemand reports whether a province needs a repository only for cities that its surviving catalog does not know.
+// That is so if it has lost its data, and they have not attached since. s.mu is held.
+func (s *sim) hasForgottenDemand(province *group, repo string) bool {
+	if province.secrets || !isSecret(repo) {
+		return false
+	}
+	return !slices.ContainsFunc(province.children, func(city *group) bool {
+		_, isKnown := s.survivors[province].Group(city.path)
+		return isKnown && city.demands(repo)
 	})
 }
 
@@ -129,6 +141,9 @@ func (s *sim) predictRef(f *ref) {
 
 	for _, g := range s.groups[1:] {
 		digest := f.valueAt(g, s.newestAbout(f, g))
+		if common, isCommon := s.commonValue(f); isCommon && s.isUnknownSubscriber(f, g) {
+			digest = common
+		}
 		s.loseChanges(f, g, digest)
 		choices = append(choices, digest)
 	}
@@ -137,6 +152,26 @@ func (s *sim) predictRef(f *ref) {
 	if wasPromoted && newest != s.backup {
 		f.ownChoices = choices
 	}
+}
+
+// isUnknownSubscriber reports whether a group needs a ref although the surviving catalog of its province lacks it. The restore
+// treats it like a group that subscribes afterwards. s.mu is held.
+func (s *sim) isUnknownSubscriber(f *ref, g *group) bool {
+	isCovered := slices.ContainsFunc(s.provincesWith(f), func(province *group) bool { return province.covers(g.path) })
+	return g.demands(f.repo) && !isCovered
+}
+
+// commonValue returns the value of a ref if all of its known subscribers below headquarters have the same one. The restore then
+// counts a rollout as finished. s.mu is held.
+func (s *sim) commonValue(f *ref) (digest string, isCommon bool) {
+	values := map[string]bool{}
+	for _, g := range s.groups[1:] {
+		if g.demands(f.repo) && !s.isUnknownSubscriber(f, g) {
+			digest = f.valueAt(g, s.newestAbout(f, g))
+			values[digest] = true
+		}
+	}
+	return digest, len(values) == 1
 }
 
 // loseChanges returns a group to an earlier value of a ref, unless that is its last one. s.mu is held.
