@@ -55,7 +55,16 @@ func mayComeFromFault(err error) bool {
 
 // checkError checks that a fault explains the error of a call to a group. err may be nil. s.mu is held.
 func (s *sim) checkError(g *group, what string, began time.Time, err error) {
-	if err != nil && !s.excused(errorByFault, g.impairedSince(began) && mayComeFromFault(err)) {
+	if err == nil {
+		return
+	}
+
+	// A long fault above a group keeps it from renewing its certificates. Its members then can't elect a leader.
+	isImpaired := g.impairedSince(began)
+	if !isImpaired && g.pathImpairedSince(began) {
+		isImpaired = slices.ContainsFunc(g.sites, (*site).hasExpiredCertificate)
+	}
+	if !s.excused(errorByFault, isImpaired && mayComeFromFault(err)) {
 		s.violated("explained: %s fails at %s without a fault that explains it: %v", what, g.path, err)
 	}
 }

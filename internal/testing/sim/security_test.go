@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"crypto/ed25519"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -59,6 +60,13 @@ func (s *sim) writeKeys() {
 	for _, t := range slices.Concat(s.founders, s.sites) {
 		t.issueCertificate()
 	}
+}
+
+// hasExpiredCertificate reports whether the certificate in the site's files has ended.
+func (t *site) hasExpiredCertificate() bool {
+	dir := filepath.Join(t.s.dir, t.name)
+	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key"))
+	return err == nil && time.Now().After(pair.Leaf.NotAfter)
 }
 
 func (t *site) issueCertificate() {
