@@ -93,4 +93,5 @@
 //   - A pause stops deadlines, and a failure during a pause ends if the group recovers: see advancer.staysFailed.
 //   - If an earlier wave stops a rollout, that wave is the one that has failed: see edit.closeWaves.
 //   - The reason of a failed check names the member that has asked: see gateReason.
+//   - A group that is away does not finish its own soak: see advancer.keepUpWhileAway.
 package feature

@@ -108,4 +108,6 @@ const (
 	CheckAskedBy = 12
 	// SuspendedPurges makes the record of a purge say whether another record still keeps its image.
 	SuspendedPurges = 12
+	// ConfirmedSoaks keeps a group that is away from finishing its own soak.
+	ConfirmedSoaks = 12
 )

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -23,6 +24,7 @@ import (
 //	NAME steer ID VERB [GROUP] [past=WORD] [reason=WORD]
 //	NAME observe ID [GROUP=STATE[:REASON][@SITE+SITE][~HEALTH]]… [elapsed=D] [check=passed|good|bad|failed:DETAIL] [window] [seen=N]
 //	     [joined=GROUP/WAVE]…                                           the state "partly" is offline at some sites only
+//	     HEALTH may end in "-pod" if the group has just lost a pod, and then in "!" if it has confirmed the end of its soak
 //	NAME views REF GROUP…                                               what groups should have
 //	NAME wait D                                                         time passes
 //	NAME unseen                                  the running rollouts that the root has to look at
@@ -250,7 +252,12 @@ func (s *stage) observe(t *testing.T, r *catalogv1.Rollout, words []string) *cat
 			g := &catalogv1.ObservedGroup{Group: k}
 			v, health, hasHealth := strings.Cut(v, "~")
 			if hasHealth {
+				health, g.Confirmed = strings.CutSuffix(health, "!")
+				health, hasLostPod := strings.CutSuffix(health, "-pod")
 				g.Running = &catalogv1.Running{State: health, Cluster: "till"}
+				if hasLostPod {
+					g.Running.LastLoss = &timestamppb.Timestamp{Seconds: int64(r.GetVersion())}
+				}
 			}
 			v, sites, at := strings.Cut(v, "@")
 			if g.State, g.Reason, _ = strings.Cut(v, ":"); at {

@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/storedtext"
 )
@@ -105,8 +106,16 @@ func (a *advancer) keepUpWhileAway(group *catalogv1.RolloutGroup, wave *catalogv
 	if isHealthyTester(group) {
 		return // Its soak advances by itself.
 	}
-	if group.Soaked.AsDuration() < wave.Soaked.AsDuration() {
-		group.Soaked = wave.Soaked
+
+	// The last nanosecond needs the group's confirmation, as in addGroupSoaks. Otherwise a canary that falls silent
+	// would finish its soak, and the pods that it has lost meanwhile would not count.
+	soaked := wave.Soaked.AsDuration()
+	if a.machine.level >= feature.ConfirmedSoaks {
+		wholeSoak := a.rollout.Plan.Waves[group.Wave].Soak.AsDuration()
+		soaked = min(soaked, wholeSoak-time.Nanosecond)
+	}
+	if group.Soaked.AsDuration() < soaked {
+		group.Soaked = durationpb.New(soaked)
 	}
 }
 
