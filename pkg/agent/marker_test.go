@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -104,6 +105,30 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// The registry is wiped after the agent has checked the marker, and before it puts the next one.
+func TestMarker_WipeDuringARaise(t *testing.T) { inWorld(t, testMarkerWipeDuringARaise) }
+
+func testMarkerWipeDuringARaise(t *testing.T) {
+	before, after := newCountingRegistry(t, embeddedRegistry(t)), newCountingRegistry(t, embeddedRegistry(t))
+	s := newSwitchable(t, before)
+	g := newGate(t, s.url)
+	m := newMaster(t, g.url, "")
+	m.start().waitReady()
+	m.waitMarker()
+	m.waitMarkerRaised()
+
+	wipe := sync.OnceFunc(func() { s.use(t, after) })
+	g.refuseRequests(func(r *http.Request) bool {
+		if strings.HasPrefix(r.URL.Path, "/v2/"+registry.MarkerRepository+"/blobs/") {
+			wipe()
+		}
+		return false
+	})
+	m.refs.Written.Set() // requests a raise
+
+	until(t, "the loss is noticed", func() bool { return m.history.LastLoss().Losses == 1 })
 }
 
 // TestMarker_PushesBeforeALossIsNoticed: a registry is wiped or restored from a backup, and a user pushes

@@ -367,9 +367,21 @@ func (h *History) putNextMarker(ctx context.Context, counters MarkerCounters) er
 	if err := h.putBase(ctx, counters.Intended); err != nil {
 		return err
 	}
+	if err := h.Registry.PutOwnBlobs(ctx, registry.MarkerRepository); err != nil {
+		return err
+	}
+
+	// The new marker would hide a wipe since the last check, so check again. If the wipe comes even later, the registry
+	// refuses the marker, since it lacks the blobs.
+	if counters.hasMarker() {
+		if lost, err := h.compareMarker(ctx); lost || err != nil {
+			return err
+		}
+	}
+
 	marker := h.markerManifest(counters.Intended)
 	tag := registry.MarkerTag(h.Config.Site)
-	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, tag, marker); err != nil {
+	if err := h.Registry.PutManifest(ctx, registry.MarkerRepository, tag, marker); err != nil {
 		return err
 	}
 

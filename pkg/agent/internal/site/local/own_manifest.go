@@ -58,6 +58,14 @@ func ownManifest(blobs map[string]int64, annotations ...string) registry.Manifes
 // PutOwnManifest pushes a manifest that OwnManifest has returned. It first creates the project, and pushes the
 // config and the empty layer, if they are missing.
 func (r *Registry) PutOwnManifest(ctx context.Context, repo, tag string, m registry.Manifest) error {
+	if err := r.PutOwnBlobs(ctx, repo); err != nil {
+		return err
+	}
+	return r.PutManifest(ctx, repo, tag, m)
+}
+
+// PutOwnBlobs prepares a repository for the manifests that OwnManifest returns.
+func (r *Registry) PutOwnBlobs(ctx context.Context, repo string) error {
 	if err := r.EnsureRepository(ctx, repo); err != nil {
 		return err
 	}
@@ -66,7 +74,7 @@ func (r *Registry) PutOwnManifest(ctx context.Context, repo, tag string, m regis
 			return err
 		}
 	}
-	return r.PutManifest(ctx, repo, tag, m)
+	return nil
 }
 
 // PutBlob pushes a small blob, given by its content, unless the repository already has it.
