@@ -241,7 +241,7 @@ func isSettled(history recovery.History, restored, returned *catalogv1.Record) b
 	if restored == nil {
 		return false
 	}
-	if catalog.IsPurge(restored) && catalog.Tombstone(returned) {
+	if catalog.IsPurge(restored) && catalog.Tombstone(returned) && !isEndOfPurge(returned) {
 		return true
 	}
 	return history.Compare(lastDecision(history, restored), ChangeOf(returned)) > 0

@@ -86,8 +86,13 @@ func (r Records) Purge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalo
 	return purge, proof.GetPublishedBy()
 }
 
-// wasPushedAgain reports whether a push has ended the purge of a restored record's image, after the given change. Such
-// a push leaves a plain tombstone under the ref of the image's pin.
+// isEndOfPurge reports whether a record is what a push leaves when it ends the purge of its image: a plain tombstone
+// under the ref of the image's pin. rec may be nil.
+func isEndOfPurge(rec *catalogv1.Record) bool {
+	return catalog.PinnedDigest(rec.GetTag()) != "" && catalog.Tombstone(rec) && !catalog.IsPurge(rec)
+}
+
+// wasPushedAgain reports whether a push has ended the purge of a restored record's image, after the given change.
 func wasPushedAgain(snap *catalog.Snapshot, restored *catalogv1.Record, purge *catalogv1.Decision) bool {
 	if restored == nil {
 		return false
@@ -96,8 +101,7 @@ func wasPushedAgain(snap *catalog.Snapshot, restored *catalogv1.Record, purge *c
 	history := recovery.HistoryOf(snap)
 	for _, image := range catalog.Content(restored) {
 		pin, _ := snap.Get(catalog.PinRef(restored.GetRepository(), image.Descriptor.GetDigest()))
-		hasEnded := catalog.Tombstone(pin) && !catalog.IsPurge(pin)
-		if hasEnded && history.Compare(lastDecision(history, pin), purge) > 0 {
+		if isEndOfPurge(pin) && history.Compare(lastDecision(history, pin), purge) > 0 {
 			return true
 		}
 	}

@@ -82,6 +82,11 @@ func TestRestore_Cases(t *testing.T) {
 			commands: "push live A, push next A, purge-image - A, push live B",
 			backup:   3, north: 3, city: 3, south: 4, early: []string{north}, late: []string{south},
 		},
+		{
+			name:     "a push has ended the backup's purge, and its tag has moved on",
+			commands: "push next A, purge next, push live A, push live B",
+			backup:   2, north: 4, city: 4, south: 4, early: []string{north, south},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)

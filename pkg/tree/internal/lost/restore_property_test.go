@@ -388,5 +388,11 @@ func (l *loss) checkPurges() {
 		if newest.Purged(repository, digest) && !catalog.Purges(pin, digest) {
 			l.t.Fatalf("the purge of %s is lost", image)
 		}
+
+		// A late answer ends no purge, since the catalog does not show whether the image was purged again.
+		newestPin, _ := newest.Get(catalog.PinRef(repository, digest))
+		if len(l.late) == 0 && isPurged && !catalog.Purges(newestPin, digest) {
+			l.t.Fatalf("%s is purged, although a push has ended that", image)
+		}
 	}
 }
