@@ -171,8 +171,24 @@ func (x *rollout) checkFalseAlarm(g *catalogv1.RolloutGroup) {
 	}
 }
 
+// isBrief reports whether the cluster soon stops to report the release.
+func (c conduct) isBrief() bool {
+	return c.repeats[0] == silent || c.repeats[0] == putBack
+}
+
+// hasReleased reports whether the rollout has given the release to a group.
+func (x *rollout) hasReleased(to *group) bool {
+	return slices.ContainsFunc(x.stored().GetGroups(), func(g *catalogv1.RolloutGroup) bool {
+		return g.GetGroup() == to.path && g.GetReleased() != nil
+	})
+}
+
 // runCanary runs a cluster that deploys a release when a tag shows it. After stop, the cluster runs nothing.
-func (s *sim) runCanary(x *trial, live *ref, img *image) (stop func()) {
+//
+// The tag may still show the image from an earlier rollout. A brief release then waits for this one, which could otherwise
+// not know that it ever ran.
+func (s *sim) runCanary(rollout *rollout, img *image) (stop func()) {
+	x, live := rollout.trial, rollout.items[0].target
 	s.command(x.canary, "report the cluster", func() error { return x.canary.report() })
 	report := func(images ...*adminv1.ReportedImage) { // the next report replaces a lost one
 		began := time.Now()
@@ -185,7 +201,11 @@ func (s *sim) runCanary(x *trial, live *ref, img *image) (stop func()) {
 	s.background.Go(func() {
 		defer reporter.Done()
 		shows := func(t *site) bool { return t.shows(live) == img.top.Digest }
-		for ; !stopped.Load() && !slices.ContainsFunc(withRegistry(x.canary.sites), shows); s.sleep(reportEvery) {
+		isDue := func() bool {
+			isShown := slices.ContainsFunc(withRegistry(x.canary.sites), shows)
+			return isShown && (!x.isBrief() || rollout.hasReleased(x.canary))
+		}
+		for ; !stopped.Load() && !isDue(); s.sleep(reportEvery) {
 			report()
 		}
 		deployed := time.Now()
@@ -236,7 +256,7 @@ func (s *sim) promoteWithTrial(r *rand.Rand, test *trial, img *image, channel st
 	if test.good {
 		onFailure = "pause" // checkPause then asks for a fault that explains the failure
 	}
-	stop := s.runCanary(test, x.items[0].target, img)
+	stop := s.runCanary(x, img)
 	s.sleep(reportEvery) // until headquarters knows that the canary has a reporter
 	if x.promote(&adminv1.StartRolloutRequest{Plan: fmt.Appendf(nil, healthPlan, test.canary.path, healthSoak, onFailure)}) {
 		x.follow(0)
