@@ -3,6 +3,7 @@
 # {old,new}.BUILDER.gz for each builder in BUILDERS. The name "history" stands for DIR/history.txt, which
 # BenchmarkHistory reads. The script keeps what it has finished, so it can be run again.
 # It needs Debian 12 on amd64, Go 1.26 (whose gzip is Docker's), npm, a JDK, micromamba, python3, pigz and 10 GB of disk.
+# The builder "chunked" runs only if BUILDERS names it, and needs Podman.
 # Debian's archive drops old versions, so its packages are pinned by suite. DIR/.layers/*.txt lists their versions.
 set -euo pipefail
 dir=$(realpath -m "${1:?usage: updates.sh DIR [PAIR...]}") && shift
@@ -169,6 +170,13 @@ layer() {
 gz_docker() { "$work/gz/gz" docker; }
 gz_crane() { "$work/gz/gz" crane; }
 gz_podman() { "$work/gz/gz" podman; }
+# gz_chunked lets Podman itself write zstd:chunked. The file's name ends in .gz all the same.
+gz_chunked() {
+	local podman=(podman --root "$work/podman" --runroot "$work/podman-run" --storage-driver vfs --events-backend none)
+	"${podman[@]}" import -q - layer >&2 && rm -rf "$work/pushed"
+	"${podman[@]}" push -q --compression-format zstd:chunked layer "oci:$work/pushed" >&2
+	cat "$work/pushed/blobs/sha256/$(ls -S "$work/pushed/blobs/sha256" | head -1)" && "${podman[@]}" rmi layer >&2
+}
 gz_pigz() { pigz -n; }
 gz_zlib() { python3 -c 'import sys, gzip, shutil
 with gzip.GzipFile("", "wb", 6, sys.stdout.buffer, 0) as w: shutil.copyfileobj(sys.stdin.buffer, w)'; }

@@ -85,8 +85,9 @@ func (c *partCutter) rest() *io.SectionReader {
 	return io.NewSectionReader(c.delta, c.offset, c.delta.Size()-c.offset)
 }
 
-// Apply rebuilds the target blob from a delta, and writes it to target. base is the tar of the base layer, and
-// targetSize is the size of the target blob. The caller must check the digest of the result.
+// Apply rebuilds the target blob from a delta, and writes it to target. base is the tar of the base layer, or
+// its blob if NeedsPackedBase is true. targetSize is the size of the target blob. The caller must check the digest of the
+// result.
 func Apply(ctx context.Context, base File, delta *io.SectionReader, targetSize int64, target io.Writer, opts Options) error {
 	parsed, err := parseDelta(delta, targetSize)
 	if err != nil {

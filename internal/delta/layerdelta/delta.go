@@ -15,6 +15,8 @@
 // tars differ are replaced by their text before the comparison. That text may contain further streams, so this is done
 // in up to two levels.
 //
+// Layers in zstd:chunked are an exception: they are compared in their packed form, which then stands in for the tar.
+//
 // # Format
 //
 // The format is frozen, and its numbers are big-endian:
@@ -73,8 +75,8 @@ const (
 const Version2 recompress.Set = 1 << 32
 
 // Libraries returns the set that this build announces when it requests a delta: its usable compression
-// libraries, and Version2.
-func Libraries() recompress.Set { return recompress.Available() | Version2 }
+// libraries, Version2 and Packed.
+func Libraries() recompress.Set { return recompress.Available() | Version2 | Packed }
 
 // ErrDamaged means that the input is not a valid delta, or was made for another base or another size of the
 // target.
@@ -93,6 +95,24 @@ type Options struct {
 	Memory int64
 	// Scratch creates a temporary file.
 	Scratch func() (File, error)
+}
+
+// ReadBase writes a base layer to a new temporary file, which the caller must close. The file has the layer's tar, or
+// the blob itself if packed is true. ReadBase fails if the blob does not have the given digest.
+func ReadBase(ctx context.Context, blob io.Reader, digest string, packed bool, scratch func() (File, error)) (File, error) {
+	file, err := scratch()
+	if err != nil {
+		return nil, err
+	}
+
+	write := Unpack
+	if packed {
+		write = copyPacked
+	}
+	if err := write(ctx, blob, digest, file); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
 }
 
 // Unpack decompresses the blob of a base layer, and writes its tar. It returns an error if the blob does not

@@ -86,6 +86,15 @@ func opener(blob []byte) func() (io.ReadCloser, error) {
 	return func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(blob)), nil }
 }
 
+// lend returns an Unpacker for a tar that stays open.
+func lend(tar File) Unpacker {
+	return func(context.Context, bool) (File, error) { return lentFile{tar}, nil }
+}
+
+type lentFile struct{ File }
+
+func (lentFile) Close() error { return nil }
+
 func options() Options {
 	return Options{Libraries: Libraries(), Workers: 2, Memory: 128 << 20,
 		Scratch: func() (File, error) { return new(memory), nil }}
@@ -93,7 +102,7 @@ func options() Options {
 
 func mustMake(t testing.TB, base, blob []byte, o Options) ([]byte, Estimate) {
 	t.Helper()
-	d, err := Make(t.Context(), &memory{base}, opener(blob), o)
+	d, err := Make(t.Context(), lend(&memory{base}), opener(blob), o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +192,7 @@ func TestMake_Errors(t *testing.T) {
 		"canceled":                 {canceled, opener(blob), 1 << 20, context.Canceled},
 	} {
 		s := &Scratch{Dir: t.TempDir(), Limit: tt.limit}
-		_, err := Make(tt.ctx, new(memory), tt.open, Options{Workers: 2, Memory: 128 << 20, Scratch: s.File})
+		_, err := Make(tt.ctx, lend(new(memory)), tt.open, Options{Workers: 2, Memory: 128 << 20, Scratch: s.File})
 		if !errors.Is(err, tt.want) || s.used.Load() != 0 {
 			t.Errorf("%s: %v, and %d bytes of files are left", name, err, s.used.Load())
 		}
@@ -255,7 +264,7 @@ func TestMake_StoredStart(t *testing.T) {
 
 func TestApply_Expansion(t *testing.T) {
 	const size = 100
-	if _, err := Make(t.Context(), &memory{}, opener(zstded(make([]byte, 4<<20))), options()); !errors.Is(err, ErrNoRecipe) {
+	if _, err := Make(t.Context(), lend(&memory{}), opener(zstded(make([]byte, 4<<20))), options()); !errors.Is(err, ErrNoRecipe) {
 		t.Errorf("a delta is made that Apply would refuse: %v", err)
 	}
 	for _, b := range builders {

@@ -37,6 +37,8 @@ const (
 
 	// searchSpeed counts the bytes of the difference, since the search is slow where the tars differ.
 	searchSpeed = 2.5e6
+	// randomSpeedup is how many times faster the search is in random bytes.
+	randomSpeedup = 20
 
 	// These count the uncompressed bytes of the deflate streams inside a tar.
 	scanSpeed = 150e6
@@ -81,9 +83,17 @@ func diffTime(tarSize, diffSize int64) time.Duration {
 	search := timeFor(diffSize, searchSpeed)
 	if float64(diffSize) > 0.9*float64(tarSize) {
 		// The tar is mostly random bytes, which the search skips quickly.
-		search /= 20
+		search /= randomSpeedup
 	}
 	return timeFor(tarSize, diffSpeed) + search
+}
+
+// diffTimeOf is diffTime for a method. The bytes in which packed layers differ are always random.
+func diffTimeOf(method byte, tarSize, diffSize int64) time.Duration {
+	if method != methodPacked {
+		return diffTime(tarSize, diffSize)
+	}
+	return timeFor(tarSize, diffSpeed) + timeFor(diffSize, searchSpeed*randomSpeedup)
 }
 
 // findTime returns the nominal time that findStreams needs for these streams. A stream that a zip file
@@ -124,8 +134,14 @@ func extrapolate(
 		return Estimate{}, err
 	}
 
-	baseSample, _ := unpackHead(baseHead, 3*sampleSize)
-	targetSample, usedBlobBytes := unpackHead(targetHead, sampleSize)
+	baseSample, targetSample := baseHead, targetHead
+	usedBlobBytes := len(targetHead)
+	isPacked := m.id == methodPacked
+	if !isPacked {
+		baseSample, _ = unpackHead(baseHead, 3*sampleSize)
+		targetSample, usedBlobBytes = unpackHead(targetHead, sampleSize)
+	}
+
 	sampleDiffSize, err := measureDiff(ctx, baseSample, targetSample)
 	if err != nil {
 		return Estimate{}, err
@@ -138,11 +154,11 @@ func extrapolate(
 
 	estimate := m.estimate(tarSize, recipeSize)
 	estimate.Size += diffSize
-	estimate.Make += diffTime(tarSize, diffSize)
+	estimate.Make += diffTimeOf(m.id, tarSize, diffSize)
 
 	// Version 2 of the format also searches both tars for compressed streams. Only the target is searched
 	// here, so its time is doubled to cover the base.
-	if libraries&Version2 != 0 {
+	if libraries&Version2 != 0 && !isPacked {
 		wholeSample := []span{{0, int64(len(targetSample))}}
 		smallestBudget := unpackBudget(0 /* tarSize */)
 		streams := findStreams(ctx, bytes.NewReader(targetSample), wholeSample, smallestBudget)

@@ -119,12 +119,12 @@ func TestMake_OpensFewStreamsOfALargeTar(t *testing.T) {
 }
 
 // Space for the base and a delta of version 1 is enough. Wherever the space ends, no file is left.
-func TestUnpackAndMake_LittleSpace(t *testing.T) {
+func TestMake_LittleSpace(t *testing.T) {
 	base, tar := slices.Concat(archives(1)["war"], text(5, 50_000)), slices.Concat(archives(2)["war"], text(5, 50_000))
 	for limit := 0; limit < 9*len(base); limit += len(base) / 4 {
 		o, s := options(), &Scratch{Dir: t.TempDir(), Limit: int64(limit)}
 		o.Scratch = s.File
-		d, err := UnpackAndMake(t.Context(), func(context.Context) (File, error) {
+		d, err := Make(t.Context(), func(context.Context, bool) (File, error) {
 			f, _ := s.File()
 			if _, err := f.Write(base); err != nil {
 				return nil, errors.Join(err, f.Close())

@@ -83,40 +83,41 @@ func (d *Delta) Reader() io.Reader {
 // Close removes the temporary files.
 func (d *Delta) Close() error { return d.parts().close() }
 
-// Make returns the delta that turns a base into a target. base is the tar of the base layer, and stays open.
-// open opens the target blob. Make may call it several times, and use several of the readers at the same time.
-func Make(ctx context.Context, base File, open Opener, opts Options) (*Delta, error) {
-	unpack := func(context.Context) (File, error) { return borrowedFile{base}, nil }
-	return UnpackAndMake(ctx, unpack, open, opts)
-}
+// An Unpacker returns a new file with the tar of a base, or with its blob if packed is true. Its caller closes the file.
+type Unpacker func(ctx context.Context, packed bool) (File, error)
 
-// An Unpacker returns a new file with the tar of a base. Its caller closes the file.
-type Unpacker func(context.Context) (File, error)
+// Make returns the delta that turns a base into a target. If possible, it works on the target while the base is being
+// unpacked. It may call unpack twice. open opens the target blob. Make may call it several times, and use several of
+// the readers at the same time.
+func Make(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
+	head, err := readHead(open)
+	if err != nil {
+		return nil, err
+	}
+	_, isPacked := packedMethod(head, opts.Libraries)
 
-// UnpackAndMake is like Make, for a base that is still compressed. If possible, it works on the target while
-// the base is being unpacked. It may call unpack twice.
-func UnpackAndMake(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
-	// Libraries also has the bit by which the receiver announces that it can apply version 2.
-	if opts.Libraries&Version2 != 0 {
-		d, err := makeInFiles(ctx, unpack, open, opts)
+	// Libraries also has the bit by which the receiver announces that it can apply version 2. A packed layer has no
+	// streams that version 2 could unpack.
+	if opts.Libraries&Version2 != 0 && !isPacked {
+		d, err := makeInFiles(ctx, unpack, head, open, opts)
 		// ErrNoScratch means that there is no room for the temporary files. Version 1 may still work.
 		if !errors.Is(err, ErrNoScratch) {
 			return d, err
 		}
 	}
-	return makeStreaming(ctx, unpack, open, opts)
-}
 
-// makeStreaming makes a delta of version 1. It compares the target's tar while that is being unpacked, so it
-// needs no disk space for that tar.
-func makeStreaming(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
-	base, err := unpack(ctx)
+	base, err := unpack(ctx, isPacked)
 	if err != nil {
 		return nil, err
 	}
 	defer base.Close()
+	return makeStreaming(ctx, base, head, open, opts)
+}
 
-	d, err := splitTarget(ctx, open, opts, func(ctx context.Context, tar io.Reader, diff io.Writer) error {
+// makeStreaming makes a delta of version 1. It compares the target's tar while that is being unpacked, so it
+// needs no disk space for that tar.
+func makeStreaming(ctx context.Context, base File, head []byte, open Opener, opts Options) (*Delta, error) {
+	d, err := splitTarget(ctx, head, open, opts, func(ctx context.Context, tar io.Reader, diff io.Writer) error {
 		return opts.diff(ctx, base, tar, diff)
 	})
 	if err != nil {
@@ -124,15 +125,15 @@ func makeStreaming(ctx context.Context, unpack Unpacker, open Opener, opts Optio
 	}
 
 	diff := d.filterOutput
-	d.Make += diffTime(d.Tar, diff.Size())
+	d.Make += diffTimeOf(d.method, d.Tar, diff.Size())
 	d.setDiffIfSmaller(nil /* levels */, diff, d.Rebuild)
 	return d.Delta, nil
 }
 
 // makeInFiles writes both tars to temporary files, and then compares them. Version 2 of the format needs these
 // files, since it reads the tars several times.
-func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options) (*Delta, error) {
-	baseTar, d, err := writeTars(ctx, unpack, open, opts)
+func makeInFiles(ctx context.Context, unpack Unpacker, head []byte, open Opener, opts Options) (*Delta, error) {
+	baseTar, d, err := writeTars(ctx, unpack, head, open, opts)
 	if baseTar != nil {
 		defer baseTar.Close()
 	}
@@ -155,16 +156,18 @@ func makeInFiles(ctx context.Context, unpack Unpacker, open Opener, opts Options
 
 // writeTars unpacks the base and splits the target, at the same time. If only one of the two fails, it returns
 // the result of the other together with the error, and the caller must close its files.
-func writeTars(ctx context.Context, unpack Unpacker, open Opener, opts Options) (baseTar File, d *draft, err error) {
+func writeTars(
+	ctx context.Context, unpack Unpacker, head []byte, open Opener, opts Options,
+) (baseTar File, d *draft, err error) {
 	copyTar := func(ctx context.Context, tar io.Reader, file io.Writer) error { return copyAll(ctx, file, tar) }
 
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() (err error) {
-		baseTar, err = unpack(ctx)
+		baseTar, err = unpack(ctx, false /* packed */)
 		return err
 	})
 	g.Go(func() (err error) {
-		d, err = splitTarget(ctx, open, opts, copyTar)
+		d, err = splitTarget(ctx, head, open, opts, copyTar)
 		return err
 	})
 	err = g.Wait()
@@ -207,12 +210,8 @@ func (d *draft) discard() error { return files{d.recipe, d.filterOutput}.close()
 type tarFilter func(ctx context.Context, tar io.Reader, output io.Writer) error
 
 // splitTarget splits the target blob into a recipe and its tar, which it passes through filter.
-func splitTarget(ctx context.Context, open Opener, opts Options, filter tarFilter) (*draft, error) {
-	head, err := readHead(open)
-	if err != nil {
-		return nil, err
-	}
-
+// head is the start of that blob.
+func splitTarget(ctx context.Context, head []byte, open Opener, opts Options, filter tarFilter) (*draft, error) {
 	best, lastErr := tryMethods(ctx, head, open, opts, filter)
 	if best == nil {
 		return nil, lastErr

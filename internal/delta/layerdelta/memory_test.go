@@ -37,7 +37,7 @@ func BenchmarkMemory(b *testing.B) {
 			name string
 			run  func() error
 		}{{"make", func() error {
-			d, err := Make(b.Context(), base, func() (io.ReadCloser, error) { return os.Open(name) }, o)
+			d, err := Make(b.Context(), lend(base), func() (io.ReadCloser, error) { return os.Open(name) }, o)
 			if err == nil {
 				b.Logf("%+v with method %d and %d levels", d.Estimate, d.method, len(d.levels)/2)
 				_, err = io.Copy(delta, d.Reader())

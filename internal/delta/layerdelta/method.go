@@ -25,6 +25,8 @@ const (
 	// with this build's version, and that output, the guide, gives reflate its predictions. The recipe is the
 	// ID of the encoder in recompress, followed by a recipe of reflate.
 	methodGuided
+	// methodPacked means that both layers are compared with their compression, and needs no recipe: see packed.go.
+	methodPacked
 )
 
 const (
@@ -63,6 +65,11 @@ type method struct {
 // Finding a method takes trial compressions, so each one is looked for only when the caller asks for it.
 func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] {
 	return func(yield func(method, error) bool) {
+		// No other method may follow this one, since all others need the tar of the base.
+		if m, ok := packedMethod(head, libraries); ok {
+			yield(m, nil)
+			return
+		}
 		if m, ok := libraryMethod(head, libraries); ok && !yield(m, nil) {
 			return
 		}
@@ -140,7 +147,7 @@ func exactOnly(head, output []byte, isComplete bool) (distance float64, known bo
 // methodWithoutLibrary returns the method for a blob that no available library reproduces. It returns an error
 // that wraps ErrNoRecipe if there is none.
 func methodWithoutLibrary(head []byte) (method, error) {
-	const gzipMagic, zstdMagic = "\x1f\x8b", "\x28\xb5\x2f\xfd"
+	const gzipMagic = "\x1f\x8b"
 
 	switch {
 	case bytes.HasPrefix(head, []byte(gzipMagic)):
@@ -159,7 +166,7 @@ func methodWithoutLibrary(head []byte) (method, error) {
 // reads a second time.
 func (m method) split(ctx context.Context, blob io.Reader, open Opener, tar, recipe io.Writer, workers int) error {
 	switch m.id {
-	case methodPlain:
+	case methodPlain, methodPacked:
 		return copyAll(ctx, tar, blob)
 	case methodLibrary:
 		return recompress.Split(ctx, m.encoder, blob, tar, recipe, workers)
@@ -196,7 +203,7 @@ func declinedAsNoRecipe(err error) error {
 // join is the inverse of split: it reads a tar and a recipe of the given method, and writes the blob.
 func join(ctx context.Context, method byte, tar, recipe io.Reader, blob io.Writer, workers int) error {
 	switch method {
-	case methodPlain:
+	case methodPlain, methodPacked:
 		return copyAll(ctx, blob, tar)
 	case methodPredicted:
 		return reflate.Join(ctx, tar, recipe, blob, workers)

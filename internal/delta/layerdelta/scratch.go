@@ -21,11 +21,6 @@ type File interface {
 // newFileReader returns a reader of all bytes that the file has now.
 func newFileReader(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()) }
 
-// borrowedFile wraps a file that belongs to the caller. Its Close does nothing.
-type borrowedFile struct{ File }
-
-func (borrowedFile) Close() error { return nil }
-
 // files are temporary files that are removed together.
 type files []File
 

@@ -2,6 +2,7 @@ package demo
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -97,7 +98,8 @@ func TestUpdateHasASmallDelta(t *testing.T) {
 	must(0, errors.Join(errOld, errNext))
 	base := &memory{}
 	must(0, layerdelta.Unpack(t.Context(), bytes.NewReader(old), digest.FromBytes(old).String(), base))
-	delta := must(layerdelta.Make(t.Context(), base, func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(next)), nil },
+	unpack := func(context.Context, bool) (layerdelta.File, error) { return base, nil }
+	delta := must(layerdelta.Make(t.Context(), unpack, func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(next)), nil },
 		layerdelta.Options{Target: digest.FromBytes(next).String(), Workers: 1, Memory: 128 << 20,
 			Scratch: func() (layerdelta.File, error) { return &memory{}, nil }}))
 	defer delta.Close()

@@ -207,23 +207,26 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	base := j.mostSimilarBase(ctx, target, task.bases)
 	row.Base = base.Digest
 
-	// Unpack the base into a temporary file.
+	// baseErr is kept apart, because it concerns another registry than all other errors.
+	var baseErr error
 	scratch := layerdelta.Scratch{Limit: int64(config.DefaultDeltaScratch)}
-	baseTar, err := scratch.File()
-	if err != nil {
-		return j.oldSource.explain(err)
-	}
-	defer baseTar.Close()
-	if err := j.unpackBase(ctx, base, baseTar); err != nil {
-		return j.oldSource.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
+	unpack := func(ctx context.Context, packed bool) (layerdelta.File, error) {
+		file, err := j.unpackBase(ctx, base, packed, &scratch)
+		if err != nil && ctx.Err() == nil {
+			baseErr = fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err)
+		}
+		return file, err
 	}
 
-	delta, err := layerdelta.Make(ctx, baseTar, j.opener(ctx, j.newSource, target), layerdelta.Options{
+	delta, err := layerdelta.Make(ctx, unpack, j.opener(ctx, j.newSource, target), layerdelta.Options{
 		Libraries: layerdelta.Libraries(),
 		Workers:   min(runtime.GOMAXPROCS(0), maxWorkers),
 		Scratch:   scratch.File,
 		Memory:    int64(2 * config.LeastDeltaMemory),
 	})
+	if err != nil && baseErr != nil {
+		return j.oldSource.explain(baseErr)
+	}
 	// The receiver needs a recipe to compress the layer to the same bytes again. Without a recipe the delta is
 	// useless, so the whole layer counts as sent.
 	if errors.Is(err, layerdelta.ErrNoRecipe) {
@@ -251,15 +254,17 @@ func (j *Job) measure(ctx context.Context, task deltaTask) error {
 	return delta.Close()
 }
 
-// unpackBase downloads a layer of the old image, and writes it to dst without its compression.
-func (j *Job) unpackBase(ctx context.Context, base layerdelta.Blob, dst layerdelta.File) error {
+// unpackBase downloads a layer of the old image into a temporary file. It removes the compression, unless packed is true.
+func (j *Job) unpackBase(
+	ctx context.Context, base layerdelta.Blob, packed bool, scratch *layerdelta.Scratch,
+) (layerdelta.File, error) {
 	open := j.opener(ctx, j.oldSource, base)
 	blob, err := open()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer blob.Close()
-	return layerdelta.Unpack(ctx, blob, base.Digest, dst)
+	return layerdelta.ReadBase(ctx, blob, base.Digest, packed, scratch.File)
 }
 
 // opener returns a function that opens a layer. Reading from the layer reports the progress of the job.

@@ -246,22 +246,19 @@ func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
 }
 
 // unpackBase decompresses a base into a temporary file, which the caller must close. That copy is safe from
-// any clean-up of the registry.
-func (s *Site) unpackBase(ctx context.Context, base layer) (layerdelta.File, error) {
+// any clean-up of the registry. If packed is true, the file gets the base as it is.
+func (s *Site) unpackBase(ctx context.Context, base layer, packed bool) (layerdelta.File, error) {
 	blob, err := s.opener(ctx, base)()
 	if err != nil {
 		return nil, fmt.Errorf("reading the base: %w", err)
 	}
 	defer blob.Close()
 
-	tar, err := s.scratch.File()
+	file, err := layerdelta.ReadBase(ctx, blob, base.Digest, packed, s.scratch.File)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("unpacking the base: %w", err)
 	}
-	if err := layerdelta.Unpack(ctx, blob, base.Digest, tar); err != nil {
-		return nil, errors.Join(fmt.Errorf("unpacking the base: %w", err), tar.Close())
-	}
-	return tar, nil
+	return file, nil
 }
 
 // readHead returns the first bytes of a layer in this site's registry, up to limit.

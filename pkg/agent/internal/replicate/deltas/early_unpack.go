@@ -32,7 +32,7 @@ func (s *Site) unpackEarly(ctx context.Context, base layer) *earlyBase {
 	go func() {
 		defer close(e.done)
 		// After an error, takeBase tries again and reports it.
-		e.tar, _ = s.unpackBase(ctx, base)
+		e.tar, _ = s.unpackBase(ctx, base, false /* packed */)
 	}()
 	return e
 }
@@ -68,7 +68,7 @@ func (a *attempt) takeBase(ctx context.Context) (layerdelta.File, error) {
 			return tar, nil
 		}
 	}
-	return a.unpackBase(ctx, a.base.layer)
+	return a.unpackBase(ctx, a.base.layer, false /* packed */)
 }
 
 // dropEarlyBase closes the attempt's early base, if it has one.

@@ -268,8 +268,10 @@ func (s *Site) estimateDelta(ctx context.Context, pair blobPair) (estimate layer
 
 // makeDelta makes a delta, puts it into the spool, and returns its offer. It sets j.actualCost.
 func (s *Site) makeDelta(ctx context.Context, pair blobPair, j *job) (*transferv1.OfferDeltaResponse, error) {
-	unpack := func(ctx context.Context) (layerdelta.File, error) { return s.unpackBase(ctx, pair.base) }
-	delta, err := layerdelta.UnpackAndMake(ctx, unpack, s.opener(ctx, pair.target), layerdelta.Options{
+	unpack := func(ctx context.Context, packed bool) (layerdelta.File, error) {
+		return s.unpackBase(ctx, pair.base, packed)
+	}
+	delta, err := layerdelta.Make(ctx, unpack, s.opener(ctx, pair.target), layerdelta.Options{
 		Target:    pair.target.Digest,
 		Libraries: pair.libraries,
 		Workers:   workerCount(),

@@ -235,7 +235,7 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		return a.handleFailedRebuild(ctx, base, err)
 	}
 
-	saved, err := a.writeLayer(ctx, base.tar, io.NewSectionReader(delta, 0, delta.Size()))
+	saved, err := a.writeLayer(ctx, base, io.NewSectionReader(delta, 0, delta.Size()))
 	_ = delta.Close()
 	if err != nil {
 		return a.handleFailedRebuild(ctx, base, err)
@@ -299,16 +299,25 @@ func (a *attempt) handleFailedRebuild(ctx context.Context, base *unpackedBase, e
 	return resultFailed, nil
 }
 
-// writeLayer waits for a lane, applies the delta to the tar of the base, and writes the layer to its transfer. It
-// returns the number of bytes that the delta has saved.
-func (a *attempt) writeLayer(ctx context.Context, tar layerdelta.File, delta *io.SectionReader) (saved int64, err error) {
+// writeLayer waits for a lane, applies the delta to the base, and writes the layer to its transfer. It returns the
+// number of bytes that the delta has saved.
+func (a *attempt) writeLayer(ctx context.Context, base *unpackedBase, delta *io.SectionReader) (saved int64, err error) {
+	// Only the delta shows that it starts from the packed base, so the tar was unpacked in vain.
+	if layerdelta.NeedsPackedBase(delta) {
+		base.close()
+		base.tar, base.err = a.unpackBase(ctx, a.base.layer, true /* packed */)
+		if base.err != nil {
+			return 0, base.err
+		}
+	}
+
 	j := a.newRebuildJob()
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_REBUILD)
 
 	err = a.runUnlessBehind(ctx, a.lanes.timeUntilDone(j), func(ctx context.Context) error {
 		applyDelta := func(w io.Writer) error {
 			opts := layerdelta.Options{Workers: workerCount(), Scratch: a.scratch.File}
-			return layerdelta.Apply(ctx, tar, delta, a.Request.Size, w, opts)
+			return layerdelta.Apply(ctx, base.tar, delta, a.Request.Size, w, opts)
 		}
 		return a.lanes.run(ctx, j, func() (err error) {
 			saved, err = a.Write(ctx, delta.Size(), applyDelta)
