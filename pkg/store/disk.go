@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -97,6 +98,8 @@ type file struct {
 	osFile *os.File
 	disk   disk
 	label  string
+	// writeMu lets one write run at a time. The kernel does that anyway, but its lock keeps a core busy while it waits.
+	writeMu sync.Mutex
 }
 
 func (f *file) readAt(p []byte, off int64) (int, error) {
@@ -118,6 +121,9 @@ func (f *file) writeAt(p []byte, off int64) error {
 			return err
 		}
 	}
+
+	f.writeMu.Lock()
+	defer f.writeMu.Unlock()
 	_, err := f.osFile.WriteAt(p, off)
 	return diskErr(err)
 }

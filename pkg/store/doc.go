@@ -21,7 +21,8 @@
 // checkpoint to its ingest.
 //
 // None of this is synced, because waiting for the disk would cost a third of the throughput. Instead,
-// everything that a power failure may have damaged is verified before it is used. Within one boot of the
+// everything that a power failure may have damaged is verified before it is used. Only a file that moves out of the
+// spool is synced ([Spool.Sync], [Spool.MoveTo]), so that a registry can take it without a copy. Within one boot of the
 // machine, the page cache still has the data that a killed process wrote. The kernel's boot ID identifies the
 // boot. If there is no boot ID, each call of [Open] counts as a new boot.
 //
@@ -37,7 +38,9 @@
 //     blobs. If it does not, or is unreadable, it is removed (ErrDamaged). Until then it counts as committed,
 //     also for the limit and for eviction.
 //   - The used space never exceeds the limit. A blob counts with its full size from the start of its ingest. A
-//     blob that has a reader or a writer is never evicted.
+//     blob that has a reader or a writer is never evicted. A blob that is exempt ([Config.Claimed]) neither counts
+//     nor is evicted.
+//   - A file moves out of the spool only if it was hashed and synced since it was last opened.
 //
 // This table shows what a killed process leaves behind, and what Open or the next Ingest does about it:
 //
@@ -50,6 +53,7 @@
 //	commit: hashed                           an ingest with all pieces      the next writer commits it
 //	commit: renamed                          .pieces without .data          removed; the blob is committed
 //	commit: .pieces removed                  a checkpoint without ingest    removed
+//	move: synced                             a committed blob               hashed and synced again before it moves
 //	drop: .pieces removed                    .data without .pieces          removed
 //	drop: data moved to trash                a file in trash                removed
 //	new boot: some blobs moved               meta.db names another boot     the rest is moved

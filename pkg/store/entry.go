@@ -36,12 +36,16 @@ type entry struct {
 	longDigest atomic.Pointer[string]
 	size       int64
 	numPieces  int
+	// exempt is set if the blob does not count towards the spool's limit: see exempt.go. It is written with Spool.mu
+	// held, and never cleared.
+	exempt atomic.Bool
 
 	// The following fields are guarded by Spool.mu.
 	lruElem   *list.Element // the element in Spool.lru; nil after the entry's removal
 	openCount int           // the number of readers and writers; the entry is evicted only at 0
 	hasWriter bool
 	ingest    *Ingest // the writer, once it is prepared
+	moved     bool    // the file has left the spool: see move.go
 
 	// The following fields are written with both Spool.mu and mu held, and may be read with either.
 	committed bool
@@ -80,6 +84,12 @@ type entry struct {
 	// there.
 	checkpointed int64 // the number of bytes that the stored checkpoint covers
 	resumed      bool  // true if the hash was restored from a checkpoint
+
+	// fresh means that all hashed bytes were hashed since the files were opened. synced means that Spool.Sync has
+	// succeeded since then. Closing the files clears both.
+	fresh, synced bool
+	// writtenBack is the offset up to which the kernel was asked to write the content to the disk.
+	writtenBack int64
 }
 
 func newEntry(sp *Spool, k key, size int64) *entry {
@@ -139,6 +149,7 @@ func (e *entry) status() Status {
 		Received:  e.received,
 		Hashed:    e.hashed,
 		Committed: e.committed,
+		Exempt:    e.exempt.Load(),
 		StartedAt: e.started,
 		UpdatedAt: e.updated,
 	}
@@ -171,6 +182,8 @@ func (e *entry) closeFiles() {
 	marks := e.piecesFile
 	e.data = nil
 	e.piecesFile = nil
+	e.fresh = false
+	e.synced = false
 	e.mu.Unlock()
 
 	data.close()
@@ -291,6 +304,7 @@ func (e *entry) install(state ingestState) error {
 	e.hashed = state.checkpoint.hashed
 	e.checkpointed = state.checkpoint.hashed
 	e.resumed = state.checkpoint.hashed > 0
+	e.fresh = !e.resumed
 
 	e.recountPresent()
 	if e.updated.IsZero() {

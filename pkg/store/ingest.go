@@ -63,6 +63,10 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 		return 0, fmt.Errorf("writing %s: %w", e.digest(), ErrClosed)
 	}
 
+	if err := e.admitRest(); err != nil {
+		return 0, err
+	}
+
 	endPiece := pieceCount(end)
 	for piece := int(off / PieceSize); piece < endPiece; {
 		next, written, err := e.writeNextRun(piece, endPiece, p[n:])
@@ -79,6 +83,8 @@ func (in *Ingest) WriteAt(p []byte, off int64) (n int, err error) {
 			return n, fmt.Errorf("writing %s: %w", e.digest(), err)
 		}
 	}
+
+	e.startWriteBack()
 	return len(p), nil
 }
 

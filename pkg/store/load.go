@@ -97,6 +97,7 @@ func (sp *Spool) loadEntries() error {
 		return cmp.Compare(a.lastUsed.UnixNano(), b.lastUsed.UnixNano())
 	})
 	for _, f := range all {
+		f.entry.exempt.Store(sp.isExemptAfterRestart(f.entry))
 		sp.addLocked(f.entry)
 	}
 	return nil

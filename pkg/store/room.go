@@ -49,6 +49,9 @@ func (sp *Spool) footprintLocked() Footprint {
 	// A window, the ring buffer for a blob that does not fit, counts as unwritten with its whole capacity.
 	f := Footprint{Unwritten: sp.windowBytes}
 	for _, e := range sp.entries {
+		if e.exempt.Load() {
+			continue
+		}
 		if !e.committed {
 			f.Unwritten += e.size - e.status().Received
 		}

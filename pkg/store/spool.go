@@ -32,6 +32,8 @@ type Status struct {
 	// the store was opened, Received is taken from the blob's .pieces file without a check, and Hashed is 0.
 	Size, Received, Hashed int64
 	Committed              bool
+	// Exempt is true if the blob does not count towards the limit of the spool: see Config.Claimed.
+	Exempt bool
 	// StartedAt is zero if an earlier process committed the blob.
 	StartedAt, UpdatedAt time.Time
 }
@@ -68,6 +70,9 @@ type Spool struct {
 	minLimit int64
 	// room returns how many more bytes the spool may write to its disk. It is Config.Room, and may be nil.
 	room func() int64
+	// claimed and admit are Config.Claimed and Config.Admit, and may be nil.
+	claimed func(digest string) bool
+	admit   func(digest string, missing int64) error
 	// checkpointEvery is the number of bytes that are hashed between two checkpoints. A checkpoint is the
 	// saved state of a blob's hash, from which a restarted process continues.
 	checkpointEvery int64
@@ -87,7 +92,7 @@ type Spool struct {
 	// lru has all entries, the least recently used first.
 	lru     *list.List
 	windows map[*Window]bool
-	// used is the sum of the sizes of all entries and the capacities of all windows.
+	// used is the sum of the sizes of all entries that are not exempt, and the capacities of all windows.
 	used int64
 	// windowBytes is the part of used that belongs to windows.
 	windowBytes int64
@@ -130,7 +135,8 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 	if size < 0 || size > maxBlobSize {
 		return nil, fmt.Errorf("%w: size of %s is %d", ErrInvalid, digest, size)
 	}
-	if size > sp.limit {
+	isExempt := sp.IsExempt(digest)
+	if size > sp.limit && !isExempt {
 		return nil, fmt.Errorf("%w: %s has %s (%d bytes), the whole spool %s (%d)", ErrTooLarge, digest,
 			phrase.Bytes(size), size, phrase.Bytes(sp.limit), sp.limit)
 	}
@@ -141,7 +147,7 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 		return nil, err
 	}
 
-	e, isNew, trash, err := sp.claimWriter(k, digest, size)
+	e, isNew, trash, err := sp.claimWriter(k, digest, size, isExempt)
 	sp.deleteDropped(trash) // claimWriter may have removed entries even if it failed
 	if err != nil {
 		return nil, err
@@ -156,7 +162,16 @@ func (sp *Spool) Ingest(digest string, size int64) (*Ingest, error) {
 		sp.releaseWriter(e)
 		return nil, fmt.Errorf("opening ingest of %s: %w", digest, err)
 	}
-	return sp.registerIngest(e)
+
+	ingest, err := sp.registerIngest(e)
+	if err != nil {
+		return nil, err
+	}
+	if err := e.admitRest(); err != nil {
+		_ = ingest.Close()
+		return nil, err
+	}
+	return ingest, nil
 }
 
 // createOrDrop creates the files of a new entry. It removes the entry if that fails.
@@ -234,12 +249,14 @@ func (sp *Spool) Stat(digest string) (Status, error) {
 	return e.status(), nil
 }
 
-// List returns the progress of all blobs, ordered by digest.
+// List returns the progress of all blobs, ordered by digest. It omits those whose files have moved.
 func (sp *Spool) List() []Status {
 	sp.mu.Lock()
 	entries := make([]*entry, 0, len(sp.entries))
 	for _, e := range sp.entries {
-		entries = append(entries, e)
+		if !e.moved {
+			entries = append(entries, e)
+		}
 	}
 	sp.mu.Unlock()
 
@@ -251,7 +268,7 @@ func (sp *Spool) List() []Status {
 	return statuses
 }
 
-// Usage returns the number of bytes that are in use or reserved, and the configured limit.
+// Usage returns the number of bytes that are in use or reserved, and the configured limit. Exempt blobs do not count.
 func (sp *Spool) Usage() (used, limit int64) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

@@ -18,8 +18,10 @@ import (
 
 // claimWriter finds or creates the entry of a blob, and makes the caller its writer. If isNew is true, the
 // entry's prepareMu is locked, and the caller must call entry.create. trash may be non-empty even with an
-// error.
-func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew bool, trash []droppedEntry, err error) {
+// error. isExempt applies to a new entry.
+func (sp *Spool) claimWriter(
+	k key, digest string, size int64, isExempt bool,
+) (e *entry, isNew bool, trash []droppedEntry, err error) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.closed {
@@ -40,15 +42,18 @@ func (sp *Spool) claimWriter(k key, digest string, size int64) (e *entry, isNew 
 		trash = sp.dropLocked(existing, cause)
 	}
 
-	evicted, err := sp.reserveLocked(digest, size)
-	trash = append(trash, evicted...)
-	if err != nil {
-		return nil, false, trash, err
+	if !isExempt {
+		evicted, err := sp.reserveLocked(digest, size)
+		trash = append(trash, evicted...)
+		if err != nil {
+			return nil, false, trash, err
+		}
 	}
 
 	// prepareMu stays locked until entry.create has finished, so that a reader that finds the entry waits for
 	// its files.
 	e = newEntry(sp, k, size)
+	e.exempt.Store(isExempt)
 	e.prepareMu.Lock()
 	sp.addLocked(e)
 	sp.addWriterLocked(e, digest)
@@ -81,7 +86,7 @@ func (sp *Spool) addWriterLocked(e *entry, digest string) {
 func (sp *Spool) addLocked(e *entry) {
 	sp.entries[e.key] = e
 	e.lruElem = sp.lru.PushBack(e)
-	sp.used += e.size
+	sp.used += e.countedBytes()
 }
 
 // reserveLocked evicts entries until size more bytes fit into the spool. If that is not possible, it evicts
@@ -98,14 +103,14 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []droppedEntry,
 }
 
 // victimsLocked chooses the entries to evict in order to free need bytes, and reports whether they are enough.
-// It takes only entries that are not open, committed blobs before unfinished blobs, and the least recently
+// It takes only entries that are neither open nor exempt, committed blobs before unfinished blobs, and the least recently
 // used first.
 func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
 	// The first pass takes the committed blobs, and the second pass the unfinished ones.
 	for _, wantCommitted := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
 			e := el.Value.(*entry)
-			isEvictable := e.openCount == 0 && e.size > 0
+			isEvictable := e.openCount == 0 && e.countedBytes() > 0
 			if isEvictable && e.committed == wantCommitted {
 				victims = append(victims, e)
 				need -= e.size
@@ -124,7 +129,10 @@ func (sp *Spool) evictLocked(victims []*entry) (trash []droppedEntry) {
 	return trash
 }
 
-var errEvicted = fmt.Errorf("%w: evicted", ErrNotFound)
+var (
+	errEvicted = fmt.Errorf("%w: evicted", ErrNotFound)
+	errMoved   = fmt.Errorf("%w: moved out of the spool", ErrNotFound)
+)
 
 // drop removes an entry and its files, and makes its readers fail with cause.
 func (sp *Spool) drop(e *entry, cause error) {
@@ -153,8 +161,11 @@ func (sp *Spool) dropLocked(e *entry, cause error) (trash []droppedEntry) {
 	delete(sp.entries, e.key)
 	sp.lru.Remove(e.lruElem)
 	e.lruElem = nil
-	sp.used -= e.size
+	sp.used -= e.countedBytes()
 	e.fail(cause)
+	if e.moved {
+		return nil // the file belongs to its new owner
+	}
 
 	contentPath := e.blobPath()
 	if !e.committed {
@@ -237,6 +248,9 @@ func (sp *Spool) releaseLocked(e *entry) {
 	}
 
 	e.closeFiles()
+	if e.moved {
+		sp.dropLocked(e, errMoved) // this leaves no trash
+	}
 	if e.isRemoved() {
 		return
 	}

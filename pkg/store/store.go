@@ -51,6 +51,14 @@ type Config struct {
 	// applies.
 	LeastSpoolBytes int64
 
+	// Claimed, if set, reports whether the caller has reserved the disk space of a blob, whose file it will take with
+	// Spool.MoveTo. Such a blob is exempt: it does not count towards SpoolBytes, and is never evicted. After Open, all
+	// unfinished blobs are exempt, too. The caller removes the exempt blobs that it does not need.
+	Claimed func(digest string) bool
+	// Admit, if set, returns an error if the disk has no space for the missing bytes of an exempt blob. It is called
+	// when an ingest is opened, and before each write.
+	Admit func(digest string, missing int64) error
+
 	// ManifestBytes limits the size of the cache of manifests. 0 means DefaultManifestBytes.
 	ManifestBytes int64
 	// CheckpointBytes is how much of a blob is hashed between two checkpoints, which save the state of the
@@ -198,6 +206,8 @@ func (s *Store) openSpool(cfg Config, lastBoot, boot string) error {
 		limit:           cfg.SpoolBytes,
 		minLimit:        cfg.minSpoolLimit(),
 		room:            cfg.Room,
+		claimed:         cfg.Claimed,
+		admit:           cfg.Admit,
 		checkpointEvery: cfg.CheckpointBytes,
 	}
 

@@ -54,6 +54,10 @@ func (e *entry) verifyAfterRestart(f *file) error {
 		return err
 	}
 
+	e.mu.Lock()
+	e.fresh = true
+	e.mu.Unlock()
+
 	sp := e.spool
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

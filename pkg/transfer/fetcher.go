@@ -237,7 +237,7 @@ func (f *Fetcher) Fetch(ctx context.Context, req Request) (*Flight, error) {
 	if err := f.checkAndAwaitRun(ctx, req); err != nil {
 		return nil, err
 	}
-	if _, limit := f.cfg.Spool.Usage(); req.Size > limit {
+	if _, limit := f.cfg.Spool.Usage(); req.Size > limit && !f.cfg.Spool.IsExempt(req.Digest) {
 		return nil, fmt.Errorf("%w: %s has %d bytes, the whole spool %d", store.ErrTooLarge, req.Digest,
 			req.Size, limit)
 	}
