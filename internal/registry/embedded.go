@@ -10,6 +10,10 @@ import (
 // This file declares the types that the parts of the agent exchange with the embedded registry, which is the
 // type Embedded of pkg/registry. They are declared here so that those parts need not link the server.
 
+// SpoolRepository stands for the agent's spool as the source of a mount. An Embedded registry then takes the blob's
+// file out of the spool. Only the clients that Embedded.Client returns can mount from it.
+const SpoolRepository = "fanout/spool"
+
 // EmbeddedAuth defines who may use an Embedded registry. The clients that Embedded.Client returns need no
 // login.
 type EmbeddedAuth struct {

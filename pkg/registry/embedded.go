@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"time"
 
@@ -73,6 +74,10 @@ type EmbeddedConfig struct {
 	// upload. The client gets the text of the error with status 507. own is true for clients from
 	// Embedded.Client.
 	Admit func(ctx context.Context, bytes int64, own bool) error
+	// MoveBlob, if set, renames a file that has the content of a SHA-256 digest to path. The file must be verified and
+	// synced, since the registry does neither. It is called when a client from Embedded.Client mounts a blob from the
+	// repository "fanout/spool". If it fails, that client uploads the blob.
+	MoveBlob func(digest, path string) error
 	// Platforms selects the entries of an index that the repository must have before it accepts the index. The
 	// zero value requires all entries.
 	Platforms PlatformSelector
@@ -143,6 +148,7 @@ func (cfg EmbeddedConfig) serverConfig() embedded.Config {
 		Private:      cfg.Private,
 		WhyMissing:   cfg.WhyMissing,
 		Admit:        cfg.Admit,
+		MoveBlob:     cfg.MoveBlob,
 		Missing:      cfg.Missing,
 		TLS:          cfg.TLS,
 		Logger:       cfg.Logger,
@@ -240,4 +246,13 @@ func (e *Embedded) DropDamaged(ctx context.Context, digest string) (bool, error)
 		return false, fmt.Errorf("%q is not a digest by SHA-256 or SHA-512: %w", digest, ErrInvalid)
 	}
 	return e.server.DropDamaged(ctx, digest)
+}
+
+// OpenBlob opens the file of a blob that a repository has, so that this process can read it without a request. The
+// caller closes the file.
+func (e *Embedded) OpenBlob(repo, digest string) (*os.File, error) {
+	if !oci.ValidRepository(repo) || !oci.IsSupportedDigest(digest) {
+		return nil, fmt.Errorf("%q and %q are not a repository and a digest: %w", repo, digest, ErrInvalid)
+	}
+	return e.server.OpenBlob(repo, digest)
 }

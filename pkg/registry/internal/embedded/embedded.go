@@ -59,6 +59,7 @@ type Config struct {
 	WhyMissing func(repo, tag string) string
 	Missing    registry.Missing
 	Admit      func(ctx context.Context, bytes int64, own bool) error
+	MoveBlob   func(digest, path string) error
 	// LeftOut returns the entries of an index that a repository need not have. It may be nil.
 	LeftOut func(index []byte) map[string]bool
 
@@ -274,6 +275,7 @@ func (e *Registry) Run(ctx context.Context) error {
 func (e *Registry) newServer(app http.Handler, hooks *hookSender) *http.Server {
 	// Wrap the distribution registry from the inside out. A request passes these handlers in the reverse order.
 	handler := keepLongDigest(app)                            // answers with the SHA-512 digest if the request has used one
+	handler = e.mountFromSpool(handler)                       // takes the files of the agent's blobs without a copy
 	handler = hooks.watch(handler)                            // sends notifications of changes
 	handler = e.collector.renewOnUse(handler)                 // protects the requested content from a collection
 	handler = e.heal(handler)                                 // removes damaged files after a server error
