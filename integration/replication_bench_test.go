@@ -31,6 +31,7 @@ func BenchmarkReplication(b *testing.B) {
 	for _, w := range []replicationWork{
 		{name: "one", targets: []string{"B"}, run: (*contest).pushSmallImages},
 		{name: "three", targets: []string{"B", "C", "D"}, run: (*contest).pushSmallImages},
+		{name: "slow", targets: []string{"B"}, slow: true, run: (*contest).pushSmallImages},
 		{name: "releases", targets: []string{"B"}, slow: true, run: (*contest).pushReleases},
 	} {
 		b.Run(w.name, w.compare)
