@@ -48,6 +48,8 @@ type Env struct {
 
 	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
 	NoSync bool
+	// SeparateMounts makes the agent behave as if its embedded registry were on another mount than its data directory.
+	SeparateMounts bool
 	// Shrink is the number by which Bound divides a limit. Tests set it, so that a small catalog reaches the
 	// limits of a large one. It is 0 in production.
 	Shrink int

@@ -353,8 +353,9 @@ func (a *Agent) openDataDir(incarnation string) (err error) {
 	}
 
 	a.boot = boot.Inspect(cfg)
-	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, LowSpace: wait.NewNotifier()}
-	a.Store.Store, err = store.Open(store.Config{
+	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, Started: time.Now(), LowSpace: wait.NewNotifier()}
+
+	storeCfg := store.Config{
 		Dir:             filepath.Join(cfg.DataDir, "store"),
 		Incarnation:     incarnation,
 		SpoolBytes:      int64(cfg.Limits.Spool),
@@ -363,7 +364,12 @@ func (a *Agent) openDataDir(incarnation string) (err error) {
 		Logger:          a.Logger,
 		NoSync:          a.env.NoSync,
 		Fault:           a.env.DiskFault,
-	})
+	}
+	if a.space.MovesBlobs() {
+		storeCfg.Claimed = a.space.IsClaimedToMove
+		storeCfg.Admit = a.space.AdmitToSpool
+	}
+	a.Store.Store, err = store.Open(storeCfg)
 	return err
 }
 

@@ -90,7 +90,7 @@ func TestDelta_Decision(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: c.province},
-					spec{name: "sz", group: "hq/gd/sz", extra: c.city})
+					spec{name: "sz", group: "hq/gd/sz", extra: c.city, edit: separateMounts})
 				hq, sz := sites["hq"], sites["sz"]
 				if hq.throttleLink("hq/gd", "hq/gd/sz"); !c.fast {
 					hq.throttleLink("hq", "hq/gd")

@@ -123,6 +123,7 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 		Forget:       e.forgetDigests,
 		Collected:    e.countCollection,
 		Admit:        e.admitUpload,
+		MoveBlob:     e.moveBlob,
 		Missing:      missingContent{e.agent},
 		WhyMissing:   e.whyMissing,
 		Notify:       e.notifyAgent,
@@ -183,6 +184,14 @@ func (e *hostedRegistry) admitUpload(ctx context.Context, bytes int64, own bool)
 		return a.space.Admit(ctx, bytes, own)
 	}
 	return e.disk().Check(bytes)
+}
+
+// moveBlob moves the file of a blob from the spool to a path in the registry.
+func (e *hostedRegistry) moveBlob(digest, path string) error {
+	if a := e.agent(); a != nil {
+		return a.space.MoveBlob(digest, path)
+	}
+	return errNoAgent
 }
 
 // whyMissing explains to a client why the registry lacks a tag.

@@ -192,6 +192,9 @@ func (d *disk) startPair(t *testing.T) (hq, city *site) {
 	return sites["hq-a"], sites["c"]
 }
 
+// separateMounts is a spec.edit for a site that must copy each blob from its spool into its embedded registry.
+func separateMounts(_ *config.Config, e *env.Env) { e.SeparateMounts = true }
+
 // smallDisk is a disk that the files in a site's dataDir can fill. Use its method mount as spec.edit. It is measured
 // whenever the agent asks, and after each write to the embedded registry. While it is full, the databases can't be written.
 type smallDisk struct {
@@ -200,6 +203,8 @@ type smallDisk struct {
 	size       int64
 	used, peak int64
 	uploaded   atomic.Int64 // bytes that were sent to the registry
+	// hasTwoMounts keeps files from moving from the spool into the registry.
+	hasTwoMounts bool
 }
 
 // growsAFile matches the operations that fail on a full disk.
@@ -207,6 +212,7 @@ var growsAFile = regexp.MustCompile(`write$|\.put$|^raft\.|^meta\.open$`)
 
 func (d *smallDisk) mount(cfg *config.Config, e *env.Env) {
 	d.dir = cfg.DataDir
+	e.SeparateMounts = d.hasTwoMounts
 	e.DiskSpace = func(string) (free, total int64, ok bool) {
 		used, size := d.measure()
 		return max(size-used, 0), size, true

@@ -57,6 +57,7 @@ func (a *Agent) connectCycles() {
 	a.space.Holds = a.holds
 	a.space.EndPulls = a.onDemand.GiveWay
 	a.space.Resumable = a.isResumable
+	a.space.Lacks = a.lacksBlob
 	a.space.LogError = a.Node.DiskTrouble
 	// The field is an interface, so it is set only if there is a registry. A nil pointer in it would not equal
 	// nil.

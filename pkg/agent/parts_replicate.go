@@ -177,30 +177,31 @@ func (a *Agent) openHistory() (err error) {
 // buildDeliverer creates the deliverer, which writes images to the registry.
 func (a *Agent) buildDeliverer() {
 	a.deliverer = &deliver.Deliverer{
-		Config:          a.Config,
-		Env:             a.env,
-		Registry:        a.registry,
-		Store:           a.Store,
-		Desired:         a.desired,
-		Refs:            a.refs,
-		Node:            a.Node,
-		Source:          source.Chain{a.content, a.sites},
-		Queue:           a.queue,
-		MergeInput:      a.history.MergeInput,
-		HasImage:        a.content.HasAll,
-		ManifestLimiter: a.content.ManifestLimiter,
-		Underway:        new(deliver.Underway),
-		Deltas:          a.deltas,
-		RecheckSharing:  a.sharing.Recheck,
-		Counts:          a.Counts,
-		Events:          a.Events,
-		Tracer:          a.refTracer(),
-		Logger:          a.Logger,
-		Disk:            a.space,
-		Window:          a.sites.Window,
-		Reorder:         a.sites.Fetcher.Reorder,
-		CloseProject:    a.harborGuard.BeforeDelivery,
-		Remote:          a.remote,
+		Config:           a.Config,
+		Env:              a.env,
+		Registry:         a.registry,
+		Store:            a.Store,
+		Desired:          a.desired,
+		Refs:             a.refs,
+		Node:             a.Node,
+		Source:           source.Chain{a.content, a.sites},
+		Queue:            a.queue,
+		MergeInput:       a.history.MergeInput,
+		HasImage:         a.content.HasAll,
+		ManifestLimiter:  a.content.ManifestLimiter,
+		Underway:         new(deliver.Underway),
+		Deltas:           a.deltas,
+		RecheckSharing:   a.sharing.Recheck,
+		Counts:           a.Counts,
+		Events:           a.Events,
+		Tracer:           a.refTracer(),
+		Logger:           a.Logger,
+		Disk:             a.space,
+		Window:           a.sites.Window,
+		IsCachedOnDemand: a.sites.IsCachedOnDemand,
+		Reorder:          a.sites.Fetcher.Reorder,
+		CloseProject:     a.harborGuard.BeforeDelivery,
+		Remote:           a.remote,
 		Dates: &holds.Dates{
 			Config:   a.Config,
 			Env:      a.env,
@@ -417,8 +418,20 @@ func (a *Agent) isResumable(repo, id string) bool {
 	if digest == "" {
 		return err != nil
 	}
+	return a.needsBlob(repo, digest)
+}
+
+// needsBlob reports whether a repository of the embedded registry should have a blob. If an error prevents the answer,
+// it returns true.
+func (a *Agent) needsBlob(repo, digest string) bool {
 	wanted, err := a.collection.Keep(repo)
 	return err != nil || wanted[digest]
+}
+
+// lacksBlob reports whether a repository of the embedded registry should have a blob that no repository has yet.
+func (a *Agent) lacksBlob(repo, digest string) bool {
+	repos, _ := a.Store.BlobRepositories(digest)
+	return len(repos) == 0 && a.needsBlob(repo, digest)
 }
 
 // registryMayHaveChanged is called after an outage of the registry or a loss of its data. It discards the

@@ -33,8 +33,8 @@ func purgeIs(state string, words ...string) func(view.Site) error {
 func TestPurge(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		const collects = ", gc: {interval: 5s, grace: 10s}"
-		sites := start(t, spec{name: "hq", group: "hq", keys: collects}, spec{name: "gd", group: "hq/gd", keys: collects},
-			spec{name: "sz", group: "hq/gd/sz", keys: collects})
+		sites := start(t, spec{name: "hq", group: "hq", keys: collects},
+			spec{name: "gd", group: "hq/gd", keys: collects, edit: separateMounts}, spec{name: "sz", group: "hq/gd/sz", keys: collects})
 		hq, gd, sz := sites["hq"], sites["gd"], sites["sz"]
 		base, secret := registrytest.Bytes(1, 1000), registrytest.Bytes(2, 1000)
 		leaky, shared := registrytest.NewImage(1, base, secret), registrytest.NewImage(2, base)

@@ -238,7 +238,7 @@ func testBlobsCrossEachLinkOnce(t *testing.T) {
 	})
 	crosses(size, images{"app/one:2": with(3, 3)})
 	crosses(0, images{"app/api:1": with(3, 3), "app/other:1": with(4, 3)})
-	if city.hasSpooled(shared) || !all["gd-a"].hasSpooled(shared) {
-		t.Error("only a site from which others fetch should keep a second copy")
+	if city.hasSpooled(shared) || all["gd-a"].hasSpooled(shared) {
+		t.Error("a site keeps a second copy beside its embedded registry")
 	}
 }

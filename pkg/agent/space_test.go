@@ -135,28 +135,38 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 	})
 }
 
-// A layer takes space once in the spool and once in the registry, however many refs wait for it.
+// A layer takes its space once, however many refs wait for it. On two mounts, it takes that in the spool and in the registry.
 func TestSpace_SharedLayerIsUploadedOnce(t *testing.T) {
-	for name, refs := range map[string][]string{
-		"one repository":   {"shop/web:1", "shop/web:main"},
-		"two repositories": {"shop/web:1", "shop/web:main", "shop/pay:1"},
+	oneRepository := []string{"shop/web:1", "shop/web:main"}
+	twoRepositories := []string{"shop/web:1", "shop/web:main", "shop/pay:1"}
+	for name, c := range map[string]struct {
+		refs   []string
+		copies int64
+	}{
+		"one repository":               {oneRepository, 1},
+		"two repositories":             {twoRepositories, 1},
+		"one repository, two mounts":   {oneRepository, 2},
+		"two repositories, two mounts": {twoRepositories, 2},
 	} {
 		subtestInWorld(t, name, func(t *testing.T) {
-			hq, city, d := startSmallCity(t, "")
+			d := &smallDisk{size: smallDiskSize, hasTwoMounts: c.copies == 2}
+			sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", edit: d.mount})
+			hq, city := sites["hq-a"], sites["c"]
 			hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
 			img := image(releaseSize, 1)
-			for _, ref := range refs {
+			for _, ref := range c.refs {
 				hq.push(ref, img)
 			}
-			for _, ref := range refs {
+			for _, ref := range c.refs {
 				city.waitServes(ref, img.Manifest.Digest)
 			}
-			if uploaded := d.uploaded.Load(); uploaded < releaseSize || uploaded > releaseSize+mib {
+			copied := (c.copies - 1) * releaseSize
+			if uploaded := d.uploaded.Load(); uploaded < copied || uploaded > copied+mib {
 				t.Errorf("%d bytes were uploaded for a layer of %d", uploaded, releaseSize)
 			}
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			if d.peak > 2*releaseSize+mib {
+			if d.peak > c.copies*releaseSize+mib {
 				t.Errorf("%d bytes were used for a layer of %d", d.peak, releaseSize)
 			}
 		})

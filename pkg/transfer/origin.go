@@ -140,9 +140,15 @@ const (
 	maxVerified = 1024
 )
 
-// verifySuspect reads a blob in the spool again, after a receiver has found it to be corrupt. The spool drops
-// a blob that is damaged on this disk, and the blob is then fetched again. verifySuspect does nothing if the
-// blob was verified within verifyEvery.
+// blobVerifier is an optional interface of Local.
+type blobVerifier interface {
+	// VerifyBlob reads a whole blob, and removes it if it does not match its digest.
+	VerifyBlob(ctx context.Context, digest string) error
+}
+
+// verifySuspect reads a blob in the spool or the registry again, after a receiver has found it to be corrupt. A blob
+// that is damaged on this disk is dropped, and then fetched again. verifySuspect does nothing if the blob was verified
+// within verifyEvery.
 func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	now := time.Now()
 	s.mu.Lock()
@@ -163,6 +169,12 @@ func (s *Server) verifySuspect(ctx context.Context, digest string) {
 	isAbsent := errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete)
 	if err != nil && !isAbsent {
 		s.log.Warn("verifying suspected content", "digest", digest, "error", err)
+	}
+
+	if verifier, ok := s.cfg.Local.(blobVerifier); ok {
+		if err := verifier.VerifyBlob(ctx, digest); err != nil {
+			s.log.Warn("verifying suspected content in the registry", "digest", digest, "error", err)
+		}
 	}
 }
 

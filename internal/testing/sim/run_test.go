@@ -29,6 +29,7 @@ type treeSpec struct {
 	holds        time.Duration // holds.duration; 0: longer than any run
 	expires      bool          // headquarters does not propagate deletions
 	shrink       int           // see env.Env.Shrink
+	twoMounts    bool          // see env.Env.SeparateMounts
 }
 
 // hop is the least time that a message takes.

@@ -138,6 +138,7 @@ func TestSim(t *testing.T) {
 // draw chooses the tree and the schedule.
 func (s *sim) draw(seed uint64) {
 	s.drawTree(rand.New(rand.NewPCG(seed, 1)))
+	s.twoMounts = rand.New(rand.NewPCG(seed, 0)).IntN(3) == 0
 	s.schedule = s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
 }
 

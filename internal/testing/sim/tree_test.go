@@ -339,6 +339,7 @@ func (t *site) boot() {
 		}))
 	s.must(err)
 	p.Env.Shrink = s.shrink
+	p.Env.SeparateMounts = s.twoMounts
 	p.Env.Applied = func(index uint64, state any) { t.applied(p, index, state.(*catalog.Snapshot)) }
 	p.Env.WrapRegistry = func(h http.Handler) http.Handler { return t.registry.(*embedded).wrap(p, h) }
 	a, err := agent.NewSupervisor(cfg, agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()})

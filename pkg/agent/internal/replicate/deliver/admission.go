@@ -113,9 +113,11 @@ func (d *delivery) claimRank() transfer.Rank {
 // disk calls revoke if it takes the space back.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
 	missing, totalBytes := d.bytesToWrite(plan)
+	d.progress.moves = d.blobsToMove(missing)
 	release, err = d.deliverer.Disk.Claim(ctx, &space.Claim{
 		Repo:    d.deliverer.Store.Name(d.progress.repo),
 		Missing: missing,
+		Moves:   d.progress.moves,
 		Rank:    d.claimRank,
 		Revoke:  revoke,
 	})

@@ -19,10 +19,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// pushBlob puts a blob into the registry, in one of three ways:
+// pushBlob puts a blob into the registry, in one of four ways:
 //
 //   - It mounts the blob from another repository, if step.From names some.
 //   - It reads the blob from the source into the spool (the agent's disk cache), and uploads it while it arrives.
+//   - If the registry is embedded, it moves the complete file from the spool into the registry instead: see move_blob.go.
 //   - If the blob does not fit into the spool, it uses a window: a small part of the spool, from which each part
 //     of the blob is dropped after its upload.
 func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *tracing.Span) (err error) {
@@ -83,6 +84,9 @@ func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *up
 	mountFrom, err := d.deliverer.Store.BlobRepositories(step.Digest)
 	if err != nil {
 		return false, endTurn, err
+	}
+	if len(mountFrom) == 0 && d.progress.moves[step.Digest] {
+		return false, endTurn, d.moveBlob(ctx, u)
 	}
 	mounted, err = d.pushUnlessPresent(ctx, u, mountFrom)
 	return mounted, endTurn, err
@@ -172,17 +176,24 @@ func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
 	defer stop(nil)
 
 	counting.Go(func() {
-		for off := int64(0); off < u.req.Size; {
-			n, err := u.Wait(ctx, off)
-			if err != nil {
-				stop(err)
-				return
-			}
-			off += n
+		if err := u.awaitAllBytes(ctx); err != nil {
+			stop(err)
 		}
 	})
 
 	return u.arrivals.delivery.deliverer.uploadLocks.Lock(ctx, u.req.Digest)
+}
+
+// awaitAllBytes waits until all bytes of the blob have arrived, and counts them meanwhile.
+func (u *upload) awaitAllBytes(ctx context.Context) error {
+	for off := int64(0); off < u.req.Size; {
+		n, err := u.Wait(ctx, off)
+		if err != nil {
+			return err
+		}
+		off += n
+	}
+	return nil
 }
 
 // close ends the read of the blob. result is the error of the upload, or nil. close returns how many bytes

@@ -87,6 +87,8 @@ type Deliverer struct {
 	// Window opens a blob from other sites that is too large for the spool, so that only a part of it is kept
 	// there at a time. It may be nil.
 	Window func(transfer.Request) source.Window
+	// IsCachedOnDemand reports whether a blob must stay in the spool for pulls on demand. It is only called if Disk is set.
+	IsCachedOnDemand func(digest string) bool
 	// Disk reserves disk space for the blobs of a delivery. It may be nil.
 	Disk *space.Disk
 	// Underway lists the running deliveries for the garbage collection.

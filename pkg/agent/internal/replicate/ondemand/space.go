@@ -18,9 +18,11 @@ func (s *Site) availableSpace() int64 {
 	spool := s.Content.Local.Store.Spool()
 	var completeBytes, arrivingBytes int64
 	for _, b := range spool.List() {
-		if b.Committed {
+		switch {
+		case b.Exempt: // its space belongs to a delivery
+		case b.Committed:
 			completeBytes += b.Size
-		} else {
+		default:
 			arrivingBytes += b.Size
 		}
 	}

@@ -69,6 +69,11 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int6
 	return size, err
 }
 
+// VerifyBlob checks a blob in this site's registry that another site has found to be corrupt.
+func (srv *Server) VerifyBlob(ctx context.Context, digest string) error {
+	return srv.Local.Registry.VerifyBlob(ctx, digest)
+}
+
 // CheckBlob is like StatBlob, but also checks the blob against its expected size. It reports a damaged blob as
 // not found, so that the blob is fetched from elsewhere.
 func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int64) (actualSize int64, err error) {

@@ -97,10 +97,8 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 		return nil, err
 	}
 
-	// After the upload, spooledBlob.Close may evict the blob from the spool. A blob that the spool had before
-	// this fetch must stay, because an image that is served on demand may need it.
-	before, _ := x.Local.Store.Spool().Stat(req.Digest) // zero if it is not there
-	neededOnDemand := before.Committed && x.OnDemand != nil && x.OnDemand.On()
+	// Ask before the fetch, which would make any blob look as if the spool had it already.
+	neededOnDemand := x.IsCachedOnDemand(req.Digest)
 
 	flight, err := x.Fetcher.Fetch(ctx, req)
 	if err != nil {
@@ -113,6 +111,16 @@ func (x *Sites) Open(ctx context.Context, req transfer.Request, acquire func() e
 		flight:         flight,
 		neededOnDemand: neededOnDemand,
 	}, nil
+}
+
+// IsCachedOnDemand reports whether the spool has a blob that an image on demand may need. Such a blob must stay
+// there after its delivery, because the registry may drop it sooner.
+func (x *Sites) IsCachedOnDemand(digest string) bool {
+	if x.OnDemand == nil || !x.OnDemand.On() {
+		return false
+	}
+	status, _ := x.Local.Store.Spool().Stat(digest) // zero if it is not there
+	return status.Committed && !status.Exempt
 }
 
 // offerWindow converts err to a *TooLargeError if it means that the blob does not fit into the spool. The new
@@ -169,10 +177,19 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
+// Sync implements Spooled.
+func (b *spooledBlob) Sync(ctx context.Context) error {
+	if err := b.flight.Wait(ctx); err != nil {
+		return b.sites.offerWindow(b.req, err)
+	}
+	return b.sites.Local.Store.Spool().Sync(ctx, b.req.Digest)
+}
+
 // Close implements Blob. result is the error of the upload to the registry, or nil.
 //
 // After a successful upload, a leaf (a site from which no other site fetches) removes the blob from the spool, since
-// its registry now has it. If another site asks for the blob after all, it is served from the registry.
+// its registry now has it. If another site asks for the blob after all, it is served from the registry. Every site
+// removes a blob that is exempt from the spool's limit, if the registry has not taken its file.
 func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]int64, saved int64) {
 	spool := b.sites.Local.Store.Spool()
 	if errors.Is(result, registry.ErrDigest) {
@@ -202,7 +219,8 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 // isEvictable reports whether nobody needs the blob in the spool after its upload. In that case it waits until the
 // fetch has ended, and returns false if that has failed.
 func (b *spooledBlob) isEvictable(ctx context.Context) bool {
-	if b.neededOnDemand || !b.sites.IsLeaf() {
+	isWorthKeeping := b.neededOnDemand || !b.sites.IsLeaf()
+	if isWorthKeeping && !b.sites.Local.Store.Spool().IsExempt(b.req.Digest) {
 		return false
 	}
 	return b.flight.Wait(ctx) == nil

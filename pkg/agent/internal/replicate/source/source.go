@@ -48,6 +48,13 @@ type Blob interface {
 	Close(ctx context.Context, result error) (sent map[string]int64, saved int64)
 }
 
+// Spooled is a Blob that arrives as a whole file in the spool, from where the embedded registry can take it.
+type Spooled interface {
+	Blob
+	// Sync waits until the blob is complete, verified and on the disk.
+	Sync(ctx context.Context) error
+}
+
 // Window is a Blob of which only a part is available at a time.
 type Window interface {
 	Blob

@@ -187,6 +187,21 @@ func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 	return !IsTemporary(err) && ctx.Err() == nil
 }
 
+// VerifyBlob reads a blob of the embedded registry, and replaces it from other sites if it does not match its digest.
+// It does nothing in other registries.
+func (r *Registry) VerifyBlob(ctx context.Context, digest string) error {
+	if r.Embedded == nil {
+		return nil
+	}
+	wasDamaged, err := r.Embedded.DropDamaged(ctx, digest)
+	if err != nil || !wasDamaged {
+		return err
+	}
+
+	r.Logger.Warn("a blob in the registry is damaged", "digest", digest)
+	return r.discardDamagedBlob(ctx, digest)
+}
+
 // discardDamagedBlob starts the repair of the images that contain a damaged blob, and removes the blob from
 // the store's records of all repositories. The embedded registry also deletes the file.
 func (r *Registry) discardDamagedBlob(ctx context.Context, digest string) error {

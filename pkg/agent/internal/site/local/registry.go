@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
@@ -19,6 +20,8 @@ import (
 type Storage interface {
 	// DropDamaged removes content whose bytes don't match its digest, and reports whether it did.
 	DropDamaged(ctx context.Context, digest string) (bool, error)
+	// OpenBlob opens the file of a blob. repo is the name that its repository has in the registry.
+	OpenBlob(repo, digest string) (*os.File, error)
 }
 
 // Registry is the registry of this site, together with the agent's records about it. A witness has no

@@ -18,6 +18,8 @@ type Claim struct {
 	Repo string
 	// Missing maps the digest of each blob to the number of its bytes that the registry does not have yet.
 	Missing map[string]int64
+	// Moves has the digests of those blobs whose files will move from the spool into the registry.
+	Moves map[string]bool
 
 	// Rank returns the current priority of the blobs on the link to the parent group. A claim can take the space of
 	// a claim with a lower rank. A claim without Rank and Revoke is never revoked, and revokes no other claim.
@@ -37,6 +39,8 @@ type claimedBlob struct {
 	unwritten int64
 	// lastProgress is the time at which the blob was claimed, or last received bytes.
 	lastProgress time.Time
+	// moves is true if the reserved space is that of the blob's file in the spool.
+	moves bool
 }
 
 // stalledAfter is the time without new bytes after which a blob counts as stalled. Other claims don't wait for
@@ -51,11 +55,14 @@ func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) 
 		return func() {}, nil
 	}
 
+	d.noteLastClaim(c)
 	if err := d.makeRoom(ctx, c, func() int64 { return d.tryClaim(c) }); err != nil {
+		d.forgetLastClaims(c)
 		return nil, err
 	}
 
 	return func() {
+		defer d.forgetLastClaims(c)
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.releaseLocked(c)
@@ -69,8 +76,9 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 
 	// Only blobs that no other claim includes need more space. The sum is capped so that it can't overflow.
 	var added int64
-	for digest, bytes := range c.Missing {
+	for digest := range c.Missing {
 		if d.blobs[digest] == nil {
+			_, bytes := d.spaceFor(c, digest)
 			added = min(added+min(bytes, unlimited), unlimited)
 		}
 	}
@@ -86,14 +94,24 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 	}
 
 	d.claims[c] = true
-	for digest, bytes := range c.Missing {
+	for digest := range c.Missing {
 		if d.blobs[digest] == nil {
-			d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes, lastProgress: time.Now()}
-			d.claimed.Add(bytes)
+			d.reserveLocked(c, digest)
 		}
 		d.blobs[digest].claimCount++
 	}
 	return 0
+}
+
+// reserveLocked reserves the space for a blob of c that no other claim includes. The caller must hold d.mu.
+func (d *Disk) reserveLocked(c *Claim, digest string) {
+	bytes, _ := d.spaceFor(c, digest)
+	d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes, lastProgress: time.Now(), moves: c.Moves[digest]}
+	d.claimed.Add(bytes)
+
+	if c.Moves[digest] {
+		d.Spool.Exempt(digest)
+	}
 }
 
 // releaseLocked ends a claim, and frees the space of the blobs that no other claim includes. It does nothing
@@ -285,9 +303,12 @@ func (d *Disk) isUploading(repo, id string) bool {
 	if slices.ContainsFunc(d.allClaims(), func(c *Claim) bool { return c.Repo == repo }) {
 		return true
 	}
-	// The reserve is the part of the disk that is kept free for the agent. room is the free space beyond it, and
-	// is negative while the reserve is in use.
+	return d.isHalfOfReserveFree() && d.Resumable(repo, id)
+}
+
+// isHalfOfReserveFree reports whether the registry's disk has at least half of the space that is kept free for the agent.
+func (d *Disk) isHalfOfReserveFree() bool {
+	// room is the free space beyond the reserve, and is negative while the reserve is in use.
 	room, reserve := d.measure(d.Config.Registry.Data)
-	isHalfOfReserveFree := room >= -reserve/2
-	return isHalfOfReserveFree && d.Resumable(repo, id)
+	return room >= -reserve/2
 }

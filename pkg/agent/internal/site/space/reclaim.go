@@ -75,8 +75,7 @@ func (d *Disk) reclaimFor(
 		return false, nil
 	}
 
-	usage := diskUsage{reclaimable: d.reclaimable}
-	usage.idleSpool, usage.busySpool = d.spoolUsage()
+	usage := d.usageFor(claim)
 	if isSecondRound && justCollected {
 		// Garbage that has survived the grace period is in use, and can't be freed.
 		usage.reclaimable.Garbage = 0
@@ -89,7 +88,7 @@ func (d *Disk) reclaimFor(
 
 	// If no plan is enough, take the space of claims with a lower rank.
 	if _, unreclaimable := usage.planFor(shortfall); unreclaimable > 0 {
-		if hasRevoked := d.preempt(claim, unreclaimable, usage.busySpool); hasRevoked {
+		if hasRevoked := d.preempt(claim, unreclaimable, usage.busySpool+usage.revocable); hasRevoked {
 			shortfall = try()
 		}
 		if shortfall <= 0 {
@@ -101,7 +100,7 @@ func (d *Disk) reclaimFor(
 	if err != nil {
 		return false, err
 	}
-	d.carryOut(ctx, plan)
+	d.carryOut(ctx, plan, usage)
 
 	if remaining := try(); remaining > 0 {
 		return true, &causes.NoRoomError{MissingBytes: remaining}
@@ -113,18 +112,36 @@ func (d *Disk) reclaimFor(
 type diskUsage struct {
 	// idleSpool and busySpool are the results of spoolUsage.
 	idleSpool, busySpool int64
+	// unfinished has the exempt blobs of the spool that may be removed. revocable is the size of those that may be
+	// removed once their claims are revoked.
+	unfinished []exemptBlob
+	revocable  int64
 	// reclaimable is what the registry could remove.
 	reclaimable registry.Reclaimable
+}
+
+// usageFor returns the space that could be freed for a claim. The caller must hold d.reclaimLock.
+func (d *Disk) usageFor(claim *Claim) diskUsage {
+	usage := diskUsage{reclaimable: d.reclaimable}
+	usage.idleSpool, usage.busySpool = d.spoolUsage()
+	usage.unfinished, usage.revocable = d.unfinishedFor(claim)
+	return usage
 }
 
 // planFor returns the smallest plan that frees shortfall bytes. unreclaimable is the part of the shortfall that
 // no plan can free.
 func (u diskUsage) planFor(shortfall int64) (_ reclaimPlan, unreclaimable int64) {
-	return planReclaim(shortfall, u.idleSpool, u.reclaimable)
+	removableSpool := u.idleSpool
+	for _, b := range u.unfinished {
+		removableSpool += b.Received
+	}
+	return planReclaim(shortfall, removableSpool, u.reclaimable)
 }
 
 // bytesInTransit returns the space that blobs take in the spool, or have claimed, while they are on their way.
-func (d *Disk) bytesInTransit(usage diskUsage) int64 { return usage.busySpool + d.claimed.Load() }
+func (d *Disk) bytesInTransit(usage diskUsage) int64 {
+	return usage.busySpool + usage.revocable + d.claimed.Load()
+}
 
 // shouldEndPulls reports whether the pulls on demand must give way. They do before any image is removed, or any
 // claim is revoked. They go on if the claim would not fit even without all blobs in transit.
@@ -161,8 +178,9 @@ func (d *Disk) choosePlan(claim *Claim, usage diskUsage, shortfall int64) (recla
 }
 
 // carryOut shrinks the spool and removes images, as a plan says. The caller must hold d.reclaimLock.
-func (d *Disk) carryOut(ctx context.Context, plan reclaimPlan) {
+func (d *Disk) carryOut(ctx context.Context, plan reclaimPlan, usage diskUsage) {
 	d.Spool.Shrink(plan.spoolBytes)
+	d.removeUnfinished(usage.unfinished, plan.spoolBytes-usage.idleSpool)
 	if plan.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")
 		d.collect(ctx, plan)
@@ -240,7 +258,11 @@ func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
 
 	reclaimable, _ := d.measureReclaimable(ctx) // space that can't be measured does not count
 	idle, busy := d.spoolUsage()
-	_, missing := planReclaim(bytes-room, idle+busy, reclaimable)
+	spoolBytes := idle + busy
+	for _, b := range d.exemptBlobs() {
+		spoolBytes += b.Received
+	}
+	_, missing := planReclaim(bytes-room, spoolBytes, reclaimable)
 	return missing
 }
 
@@ -276,6 +298,7 @@ func (d *Disk) tidy(ctx context.Context, isShort bool) {
 	}
 	defer d.reclaimLock.Unlock()
 
+	d.removeAbandoned()
 	room, reserve := d.measure(d.Config.Registry.Data)
 	if isShort || room < reserve {
 		d.collectIfDue(ctx)
@@ -291,6 +314,7 @@ func (d *Disk) FreeForAgent(ctx context.Context) {
 		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), d.agentHasEnough)
 	} else {
 		d.Spool.Shrink(d.agentShortfall())
+		d.removeUnfinished(d.exemptBlobs(), d.agentShortfall())
 	}
 	if d.agentHasEnough() || d.Registry == nil || !d.isRegistryOnDataDisk() {
 		return

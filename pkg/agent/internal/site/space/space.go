@@ -3,7 +3,8 @@
 // Each disk has a reserve. The rest is for the embedded registry and for the spool, the disk cache for blobs
 // in transit. Before a delivery fetches its first byte, it claims the space that it will need in the registry,
 // so concurrent deliveries can't overbook the disk. The spool gets the space that nobody has claimed. It may
-// always use a quarter of the reserve, so that a claimed image can pass through it in parts.
+// always use a quarter of the reserve, so that a claimed image can pass through it in parts. A blob whose file moves
+// from the spool into the registry needs only the space of its claim: see move.go.
 //
 // If a claim does not fit, the code in reclaim.go frees space. If that is not enough, it revokes claims of a
 // lower rank. Their deliveries stop, and claim again later.
@@ -64,6 +65,8 @@ type Disk struct {
 	Config *config.Config
 	Env    *env.Env
 	Logger *slog.Logger
+	// Started is when the agent has started.
+	Started time.Time
 
 	// Spool is nil while the agent is not running. Only FreeForAgent and Check may be called then.
 	Spool *store.Spool
@@ -73,6 +76,8 @@ type Disk struct {
 
 	// Resumable reports whether a delivery will continue the upload with the given ID.
 	Resumable func(repo, id string) bool
+	// Lacks reports whether the site still has to fetch a blob for a repository of the registry.
+	Lacks func(repo, digest string) bool
 	// LogError returns the error that prevents writes to the raft log, or nil.
 	LogError func() error
 	// EndPulls ends the pulls on demand, so that their blobs can leave the spool. It reports whether there were any.
@@ -81,12 +86,16 @@ type Disk struct {
 	// LowSpace wakes Run when a claim has left little space.
 	LowSpace wait.Notifier
 
-	mu     sync.Mutex              // guards blobs and claims
+	mu     sync.Mutex              // guards blobs, claims and lastClaims
 	blobs  map[string]*claimedBlob // by digest
 	claims map[*Claim]bool
+	// lastClaims has the last claim of each exempt blob in the spool, by digest: see unfinished.go.
+	lastClaims map[string]*Claim
 	// claimed is the sum of the unwritten bytes of all claimed blobs. It is atomic because the spool reads it while
 	// it holds its own lock.
 	claimed atomic.Int64
+	// moveRefused is set once the file system has refused to move a file into the registry.
+	moveRefused atomic.Bool
 
 	reclaimLock wait.Lock // guards the fields below
 	// reclaimable is the space that could still be freed after the last collection.
@@ -175,7 +184,11 @@ func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 		// An empty claim has no rank, so it revokes no other claim. It reserves nothing either.
 		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.shortfall(min(bytes, unlimited)) })
 	}
+	return d.admitClaimed(bytes)
+}
 
+// admitClaimed returns an error if other programs have taken the space for the next bytes of a claimed blob.
+func (d *Disk) admitClaimed(bytes int64) error {
 	room, reserve := d.measure(d.Config.Registry.Data)
 	allowed := room + reserve/2 // a claimed upload may finish in the first half of the reserve
 	if bytes > max(maxAlwaysAdmitted, allowed) {

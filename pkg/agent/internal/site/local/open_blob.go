@@ -1,0 +1,54 @@
+package local
+
+import (
+	"context"
+	"io"
+)
+
+// OpenBlob is like Client.OpenBlob, but reads the file of an embedded registry directly. If that file is missing or too
+// short, it sends the request after all, so that each failure has the same error in all kinds of registries.
+func (r *Registry) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (io.ReadCloser, error) {
+	if r.Embedded != nil {
+		if content, ok := r.openFile(ctx, repo, digest, off, length); ok {
+			return content, nil
+		}
+	}
+	return r.Client.OpenBlob(ctx, repo, digest, off, length)
+}
+
+// openFile opens a range of a blob in the embedded registry. A negative length means the rest of the blob.
+func (r *Registry) openFile(ctx context.Context, repo, digest string, off, length int64) (_ io.ReadCloser, ok bool) {
+	file, err := r.Embedded.OpenBlob(r.Store.Name(repo), digest)
+	if err != nil {
+		return nil, false
+	}
+	info, err := file.Stat()
+	if err != nil {
+		file.Close()
+		return nil, false
+	}
+
+	rest := info.Size() - off
+	if length < 0 {
+		length = rest
+	}
+	if off < 0 || rest < 0 || length > rest {
+		file.Close()
+		return nil, false
+	}
+	return &fileRange{ctx: ctx, content: io.NewSectionReader(file, off, length), Closer: file}, true
+}
+
+// fileRange reads a range of a file until its context ends, as the body of a response does.
+type fileRange struct {
+	ctx     context.Context
+	content io.Reader
+	io.Closer
+}
+
+func (f *fileRange) Read(p []byte) (int, error) {
+	if f.ctx.Err() != nil {
+		return 0, context.Cause(f.ctx)
+	}
+	return f.content.Read(p)
+}

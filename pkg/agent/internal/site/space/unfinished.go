@@ -1,0 +1,151 @@
+package space
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// When a delivery ends early, the blobs that were to move into the registry stay in the spool, so that the next
+// attempt can continue them. They are exempt from the spool's limit, and the spool does not evict them. This file
+// decides when such an unfinished blob goes:
+//
+//   - A claim needs its space, and either outranks the blob's last claim, or the site does not need the blob any more.
+//   - The site does not need it, and nothing was written to it for abandonedAfter.
+//   - More than half of the disk's reserve is in use.
+//
+// So two images that don't fit together never remove each other's progress.
+
+const (
+	// abandonedAfter is the time without a write after which a blob that the site does not need is removed. The
+	// embedded registry keeps unfinished uploads for the same time.
+	abandonedAfter = 48 * time.Hour
+	// claimAgainWithin is how long after the agent's start all unfinished blobs count as needed. Only the next attempt
+	// of a delivery shows which of them it continues.
+	claimAgainWithin = 10 * time.Minute
+)
+
+// exemptBlob is an exempt blob in the spool.
+type exemptBlob struct {
+	store.Status
+	// lastClaim is the last claim that has asked for the blob's space. It is nil if none has since the agent's start.
+	lastClaim *Claim
+	// isClaimed is true while a delivery has the blob's space.
+	isClaimed bool
+}
+
+// noteLastClaim makes c the last claim of its blobs that will move.
+func (d *Disk) noteLastClaim(c *Claim) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.lastClaims == nil {
+		d.lastClaims = map[string]*Claim{}
+	}
+	for digest := range c.Moves {
+		d.lastClaims[digest] = c
+	}
+}
+
+// forgetLastClaims forgets the last claims of those blobs of c that are neither in the spool nor claimed.
+func (d *Disk) forgetLastClaims(c *Claim) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for digest := range c.Moves {
+		d.forgetLastClaimLocked(digest)
+	}
+}
+
+func (d *Disk) forgetLastClaimLocked(digest string) {
+	if _, err := d.Spool.Stat(digest); err != nil && d.blobs[digest] == nil {
+		delete(d.lastClaims, digest)
+	}
+}
+
+// exemptBlobs lists the exempt blobs in the spool, the smallest progress first.
+func (d *Disk) exemptBlobs() (blobs []exemptBlob) {
+	all := d.Spool.List()
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, status := range all {
+		if status.Exempt {
+			claimed := d.blobs[status.Digest]
+			blobs = append(blobs, exemptBlob{
+				Status:    status,
+				lastClaim: d.lastClaims[status.Digest],
+				isClaimed: claimed != nil && claimed.moves,
+			})
+		}
+	}
+
+	slices.SortStableFunc(blobs, func(a, b exemptBlob) int { return cmp.Compare(a.Received, b.Received) })
+	return blobs
+}
+
+// isNeeded reports whether a delivery will continue an unfinished blob.
+func (d *Disk) isNeeded(b exemptBlob) bool {
+	switch {
+	case !d.MovesBlobs():
+		return false
+	case b.lastClaim == nil:
+		return time.Since(d.Started) < claimAgainWithin
+	}
+	return d.Lacks(b.lastClaim.Repo, b.Digest)
+}
+
+// unfinishedFor returns the unfinished blobs that may be removed for a claim. revocable is the number of bytes that
+// may be removed as well, once the claims that c outranks have ended.
+func (d *Disk) unfinishedFor(c *Claim) (expendable []exemptBlob, revocable int64) {
+	for _, b := range d.exemptBlobs() {
+		isOutranked := b.lastClaim != nil && c.outranks(b.lastClaim)
+		switch {
+		case c.Moves[b.Digest]: // c continues this blob
+		case b.isClaimed && isOutranked:
+			revocable += b.Received
+		case b.isClaimed:
+		case isOutranked || !d.isNeeded(b):
+			expendable = append(expendable, b)
+		}
+	}
+	return expendable, revocable
+}
+
+// removeUnfinished removes blobs until it has freed the given number of bytes.
+func (d *Disk) removeUnfinished(blobs []exemptBlob, bytes int64) {
+	for _, b := range blobs {
+		if bytes > 0 && d.removeUnlessInUse(b) {
+			bytes -= b.Received
+		}
+	}
+}
+
+// removeUnlessInUse removes an unfinished blob, unless a delivery has claimed it again or another site still gets it.
+func (d *Disk) removeUnlessInUse(b exemptBlob) (removed bool) {
+	if d.IsClaimedToMove(b.Digest) {
+		return false
+	}
+	if b.Committed {
+		return d.Spool.Evict(b.Digest)
+	}
+	return d.Spool.Remove(b.Digest, nil /* cause */) == nil
+}
+
+// removeAbandoned removes the unfinished blobs that nobody will continue. If the disk is so full that the agent's
+// databases are in danger, it removes all of them.
+func (d *Disk) removeAbandoned() {
+	for _, b := range d.exemptBlobs() {
+		isOld := time.Since(b.UpdatedAt) > abandonedAfter
+		isAbandoned := isOld && !d.isNeeded(b)
+		if isAbandoned || !d.isHalfOfReserveFree() {
+			d.removeUnlessInUse(b)
+		}
+	}
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for digest := range d.lastClaims {
+		d.forgetLastClaimLocked(digest)
+	}
+}
