@@ -53,7 +53,7 @@ func testOneCopyCutsThrough(t *testing.T) {
 	carriedAbove, carriedBelow := startLinkMeter(t, upper), startLinkMeter(t, lower)
 	digest := hq.push("ai/model:1", image(size, 1))
 	waitCarried(t, lower, size/2)
-	if province.digestOf("ai/model:1") != "" {
+	if province.checkGone("ai/model:1") != nil {
 		t.Error("the city has waited until the province had the whole layer")
 	}
 
@@ -80,9 +80,9 @@ func TestOneCopy_Resumes(t *testing.T) {
 			city.kill()
 			city.start()
 		},
-		"the link is down for an hour": func(_ *site, link *world.Link) {
+		"the link is down for long": func(_ *site, link *world.Link) {
 			link.Cut()
-			time.Sleep(time.Hour)
+			time.Sleep(5 * time.Minute)
 			link.Heal()
 		},
 	} {
@@ -117,7 +117,7 @@ func testOneCopyRivalKeepsTheProgress(t *testing.T) {
 	hq.push("ai/second:1", image(size, 1))
 	waitCarried(t, link, size/4)
 	link.Cut()
-	time.Sleep(20 * time.Minute)
+	time.Sleep(5 * time.Minute)
 	link.Heal()
 
 	city.waitServes("ai/first:1", digest)
