@@ -14,6 +14,8 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
@@ -155,6 +157,53 @@ func testOneCopySeparateMounts(t *testing.T) {
 
 	if !sites["gd-a"].hasSpooled(layer) || sites["sz-a"].hasSpooled(layer) {
 		t.Error("the province should keep a second copy, and the city should not")
+	}
+}
+
+// A delivery reaches a layer of its plan only after another one has moved that layer out of the spool.
+func TestOneCopy_LayerArrivesAfterThePlan(t *testing.T) {
+	inWorld(t, testOneCopyLayerArrivesAfterThePlan)
+}
+
+func testOneCopyLayerArrivesAfterThePlan(t *testing.T) {
+	const size, others = 256 << 10, 3 * wait.ParallelSteps
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", extra: "delta: never\n"})
+	hq, city := sites["hq-a"], sites["c"]
+	link := hq.linkTo(city)
+	link.Shape(mib, 10*time.Millisecond)
+	carried := startLinkMeter(t, link)
+
+	var layers [][]byte
+	for i := range others {
+		layers = append(layers, registrytest.Bytes(uint64(i), size+1))
+	}
+	shared := registrytest.Bytes(others, size)
+	large := hq.push("app/large:1", registrytest.NewImage(1, append(layers, shared)...))
+	waitCarried(t, link, size)
+	small := hq.push("app/small:1", registrytest.NewImage(2, shared))
+
+	city.waitServes("app/small:1", small)
+	city.waitServes("app/large:1", large)
+	if fetched, _ := city.metric(`fanout_transfer_resent_bytes_total{reason="evicted"}`); fetched > 0 {
+		t.Errorf("%v bytes were fetched again", fetched)
+	}
+	carried((others+1)*size, size/2)
+}
+
+// The sites below get a layer from any repository of their province, whatever its name is there.
+func TestOneCopy_RenamedRepository(t *testing.T) { inWorld(t, testOneCopyRenamedRepository) }
+
+func testOneCopyRenamedRepository(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"},
+		spec{name: "gd-a", group: "hq/gd", keys: `, names: [{match: "app/**", as: "local/**"}]`})
+	hq, province := sites["hq-a"], sites["gd-a"]
+	layer := registrytest.Bytes(1, mib)
+	hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer)))
+
+	server := &source.Server{Sites: province.agent.sites, Desired: province.agent.desired}
+	size, err := server.StatBlob(t.Context(), "app/other", registry.DigestOf(layer))
+	if err != nil || size != mib {
+		t.Fatalf("the province finds %d bytes: %v", size, err)
 	}
 }
 

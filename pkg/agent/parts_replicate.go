@@ -62,6 +62,7 @@ func (a *Agent) buildSources() (err error) {
 		Registry:        a.registry,
 		Checks:          a.Checks,
 		Store:           a.Store,
+		CatalogName:     a.Names.CatalogName,
 		Platforms:       a.desired.Platforms,
 		ManifestLimiter: source.NewManifestLimiter(),
 		Logger:          a.Logger,

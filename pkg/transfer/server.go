@@ -127,8 +127,8 @@ type Server struct {
 	// that after it has cancelled a request, to count the bytes that were lost on the way.
 	answeredUpTo lru.Cache[requestID, int64]
 
-	mu       sync.Mutex
-	verified map[string]time.Time // when suspected content was last verified, by digest
+	mu         sync.Mutex
+	nextVerify map[string]time.Time // when suspected content may be verified again, by digest
 }
 
 var _ transferv1.TransferServiceServer = (*Server)(nil)
@@ -164,7 +164,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 		log:          cfg.Logger,
 		metrics:      metrics,
 		link:         scheduler{configuredLimit: limit{cfg.Upload}},
-		verified:     make(map[string]time.Time),
+		nextVerify:   make(map[string]time.Time),
 		answeredUpTo: answered,
 	}, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -380,6 +381,9 @@ func (s *sim) checkSpool(r *rand.Rand) {
 			if err != nil || entry.IsDir() || filepath.Ext(path) == ".pieces" {
 				return err
 			}
+			if t.mayMoveIntoRegistry(entry.Name()) {
+				return nil
+			}
 			info, err := entry.Info()
 			if err == nil {
 				size += info.Size()
@@ -390,6 +394,22 @@ func (s *sim) checkSpool(r *rand.Rand) {
 	if size > t.group.spool {
 		s.violated("bounded: the spool of %s has %d bytes, and the limit is %d", t.name, size, t.group.spool)
 	}
+}
+
+// mayMoveIntoRegistry reports whether a file in the site's spool may be on its way into an embedded registry that lacks it.
+// The limit of the spool does not apply to such a file.
+func (t *site) mayMoveIntoRegistry(name string) bool {
+	r, isEmbedded := t.registry.(*embedded)
+	if !isEmbedded || t.s.twoMounts {
+		return false
+	}
+
+	sum, _, hasDigest := strings.Cut(name, ".")
+	if !hasDigest {
+		return false // it is a window
+	}
+	_, err := os.Stat(r.path("blobs/sha256", sum[:2], sum, "data"))
+	return err != nil
 }
 
 // converge waits until all registries show the last values, and headquarters reports that.

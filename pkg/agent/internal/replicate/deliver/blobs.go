@@ -61,9 +61,13 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 // even after an error.
 func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *upload) (mounted bool, endTurn func(), _ error) {
 	noTurn := func() {}
-	if len(step.From) > 0 {
+	mountFrom, err := d.mountSources(step)
+	if err != nil {
+		return false, noTurn, err
+	}
+	if len(mountFrom) > 0 {
 		// Fetch nothing unless the mount fails.
-		mounted, err := d.pushUnlessPresent(ctx, u, step.From)
+		mounted, err := d.pushUnlessPresent(ctx, u, mountFrom)
 		return mounted, noTurn, err
 	}
 
@@ -76,12 +80,12 @@ func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *up
 	}
 
 	// The embedded registry has space reserved for only one copy of the blob, so its uploads take turns.
-	endTurn, err := u.awaitTurn(ctx)
+	endTurn, err = u.awaitTurn(ctx)
 	if err != nil {
 		return false, noTurn, err
 	}
-	// Another delivery may have put the blob since the plan was made, so look again for repositories that have it.
-	mountFrom, err := d.deliverer.Store.BlobRepositories(step.Digest)
+	// The delivery that had the turn may have put the blob.
+	mountFrom, err = d.mountSources(step)
 	if err != nil {
 		return false, endTurn, err
 	}
@@ -90,6 +94,15 @@ func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *up
 	}
 	mounted, err = d.pushUnlessPresent(ctx, u, mountFrom)
 	return mounted, endTurn, err
+}
+
+// mountSources returns the repositories from which the blob of a step may be mounted. For the embedded registry it also
+// finds those that have got the blob since the plan was made, because the spool then no longer has it.
+func (d *delivery) mountSources(step reconcile.Step) ([]string, error) {
+	if len(step.From) > 0 || d.deliverer.Registry.Embedded == nil {
+		return step.From, nil
+	}
+	return d.deliverer.Store.BlobRepositories(step.Digest)
 }
 
 // startFetch opens a blob at the source, so that bytes already arrive while the registry opens the upload. It

@@ -23,9 +23,12 @@ import (
 // A staged image may be "held privately". It then waits in fanout's own repository, registry.HeldRepository,
 // instead of the repository that its record names.
 type Local struct {
-	Registry        *local.Registry // nil at a witness, which has no registry
-	Checks          *local.Checks   // reports whether the registry works
-	Store           naming.Store
+	Registry *local.Registry // nil at a witness, which has no registry
+	Checks   *local.Checks   // reports whether the registry works
+	Store    naming.Store
+	// CatalogName returns the repository of the catalog that has a name in the registry, if there is one. It is nil if
+	// no repository is renamed.
+	CatalogName     func(name string) (repo string, ok bool)
 	Platforms       registry.PlatformSelector // the platforms that this site subscribes to
 	ManifestLimiter ManifestLimiter
 	Logger          *slog.Logger

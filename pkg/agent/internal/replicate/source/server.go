@@ -70,8 +70,10 @@ func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int6
 }
 
 // VerifyBlob checks a blob in this site's registry that another site has found to be corrupt.
-func (srv *Server) VerifyBlob(ctx context.Context, digest string) error {
-	return srv.Local.Registry.VerifyBlob(ctx, digest)
+func (srv *Server) VerifyBlob(ctx context.Context, repo, digest string, size int64) error {
+	return srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) error {
+		return srv.Local.Registry.VerifyBlob(ctx, repo, digest, size)
+	})
 }
 
 // CheckBlob is like StatBlob, but also checks the blob against its expected size. It reports a damaged blob as
@@ -113,12 +115,14 @@ func (srv *Server) readFromAnyRepository(
 
 // otherRepositoryWith returns a repository besides except that has a blob, according to the store.
 func (srv *Server) otherRepositoryWith(digest, except string) (repo string, ok bool) {
-	// These are the names that the repositories have in the registry, but the caller needs a name of the catalog.
-	// So only a repository whose name is the same in both can be used.
 	names, _ := srv.Local.Store.BlobRepositories(digest)
 	for _, name := range names {
-		if name != except && srv.Local.Store.Name(name) == name {
-			return name, true
+		repo, ok := name, true
+		if srv.Local.CatalogName != nil {
+			repo, ok = srv.Local.CatalogName(name)
+		}
+		if ok && repo != except {
+			return repo, true
 		}
 	}
 	return "", false

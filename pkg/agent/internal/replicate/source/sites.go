@@ -204,11 +204,12 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 	// The saving of a delta is counted when the blob is committed to the spool, and the upload may end before
 	// that. So wait for the commit. Its error does not matter, since the registry already has the blob.
 	have, size := b.flight.Progress()
-	if result == nil && have == size {
+	isUploaded := result == nil && have == size // a mount succeeds without the blob
+	if isUploaded {
 		_ = b.flight.Wait(ctx)
 	}
 
-	shouldEvict := result == nil && b.isEvictable(ctx)
+	shouldEvict := isUploaded && b.isEvictable(ctx)
 	sent, saved = b.release()
 	if shouldEvict {
 		spool.Evict(b.req.Digest) // This must come after the release of the blob.

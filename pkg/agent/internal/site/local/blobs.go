@@ -189,16 +189,14 @@ func (r *Registry) canReadOtherBlob(ctx context.Context, digest string) bool {
 
 // VerifyBlob reads a blob of the embedded registry, and replaces it from other sites if it does not match its digest.
 // It does nothing in other registries.
-func (r *Registry) VerifyBlob(ctx context.Context, digest string) error {
+func (r *Registry) VerifyBlob(ctx context.Context, repo, digest string, size int64) error {
 	if r.Embedded == nil {
 		return nil
 	}
-	wasDamaged, err := r.Embedded.DropDamaged(ctx, digest)
-	if err != nil || !wasDamaged {
+	result, err := r.verifyBlob(ctx, repo, digest, size, size)
+	if err != nil || !result.isSuspect {
 		return err
 	}
-
-	r.Logger.Warn("a blob in the registry is damaged", "digest", digest)
 	return r.discardDamagedBlob(ctx, digest)
 }
 

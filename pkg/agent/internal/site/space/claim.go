@@ -55,8 +55,9 @@ func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) 
 		return func() {}, nil
 	}
 
-	d.noteLastClaim(c)
+	d.noteLastClaim(c, false /* wasRefused */)
 	if err := d.makeRoom(ctx, c, func() int64 { return d.tryClaim(c) }); err != nil {
+		d.noteLastClaim(c, ctx.Err() == nil)
 		d.forgetLastClaims(c)
 		return nil, err
 	}
@@ -162,6 +163,14 @@ func (c *Claim) outranks(other *Claim) bool {
 		return rank.Priority > otherRank.Priority
 	}
 	return rank.Left < otherRank.Left/2
+}
+
+// hasPriorityOver is like outranks, but compares only the priorities.
+func (c *Claim) hasPriorityOver(other *Claim) bool {
+	if c.Rank == nil || other.Rank == nil {
+		return false
+	}
+	return c.Rank().Priority > other.Rank().Priority
 }
 
 // bytesAhead returns the total size of the unfinished blobs that c can wait for. These are the blobs of the

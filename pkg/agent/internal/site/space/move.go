@@ -3,8 +3,9 @@ package space
 import (
 	"errors"
 	"fmt"
-	"syscall"
+	"io/fs"
 
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -25,8 +26,9 @@ func (d *Disk) MovesBlobs() bool {
 // registry.EmbeddedConfig.MoveBlob.
 func (d *Disk) MoveBlob(digest, path string) error {
 	err := d.Spool.MoveTo(digest, path)
-	if errors.Is(err, syscall.EXDEV) {
-		// Only a real attempt shows some borders, such as that of a directory with a quota. Later claims
+	mayPass := errors.Is(err, store.ErrNotFound) || errors.Is(err, fs.ErrNotExist) || files.IsDiskError(err)
+	if err != nil && !mayPass {
+		// Only a real attempt shows some obstacles, such as the border of a directory with a quota. Later claims
 		// must reserve the space for a copy.
 		d.moveRefused.Store(true)
 	}

@@ -90,7 +90,7 @@ type Disk struct {
 	blobs  map[string]*claimedBlob // by digest
 	claims map[*Claim]bool
 	// lastClaims has the last claim of each exempt blob in the spool, by digest: see unfinished.go.
-	lastClaims map[string]*Claim
+	lastClaims map[string]lastClaim
 	// claimed is the sum of the unwritten bytes of all claimed blobs. It is atomic because the spool reads it while
 	// it holds its own lock.
 	claimed atomic.Int64

@@ -12,15 +12,15 @@ import (
 // attempt can continue them. They are exempt from the spool's limit, and the spool does not evict them. This file
 // decides when such an unfinished blob goes:
 //
-//   - A claim needs its space, and either outranks the blob's last claim, or the site does not need the blob any more.
-//   - The site does not need it, and nothing was written to it for abandonedAfter.
+//   - A claim needs its space, and no delivery is about to continue the blob, or the claim has a higher priority.
+//   - The site does not need it, and it is old, or the rest of the spool needs the space.
 //   - More than half of the disk's reserve is in use.
 //
-// So two images that don't fit together never remove each other's progress.
+// So two images that don't fit together do not remove each other's progress whenever the link breaks.
 
 const (
-	// abandonedAfter is the time without a write after which a blob that the site does not need is removed. The
-	// embedded registry keeps unfinished uploads for the same time.
+	// abandonedAfter is the time without a write after which a blob is old. The embedded registry keeps unfinished
+	// uploads for the same time.
 	abandonedAfter = 48 * time.Hour
 	// claimAgainWithin is how long after the agent's start all unfinished blobs count as needed. Only the next attempt
 	// of a delivery shows which of them it continues.
@@ -30,21 +30,30 @@ const (
 // exemptBlob is an exempt blob in the spool.
 type exemptBlob struct {
 	store.Status
-	// lastClaim is the last claim that has asked for the blob's space. It is nil if none has since the agent's start.
-	lastClaim *Claim
+	// last is the last claim that has asked for the blob's space. Its Claim is nil if none has since the agent's start.
+	last lastClaim
 	// isClaimed is true while a delivery has the blob's space.
 	isClaimed bool
 }
 
+func (b exemptBlob) isOld() bool { return time.Since(b.UpdatedAt) > abandonedAfter }
+
+// lastClaim is a claim that has asked for the space of a blob.
+type lastClaim struct {
+	*Claim
+	// wasRefused is true if the disk had no room for the claim.
+	wasRefused bool
+}
+
 // noteLastClaim makes c the last claim of its blobs that will move.
-func (d *Disk) noteLastClaim(c *Claim) {
+func (d *Disk) noteLastClaim(c *Claim, wasRefused bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.lastClaims == nil {
-		d.lastClaims = map[string]*Claim{}
+		d.lastClaims = map[string]lastClaim{}
 	}
 	for digest := range c.Moves {
-		d.lastClaims[digest] = c
+		d.lastClaims[digest] = lastClaim{Claim: c, wasRefused: wasRefused}
 	}
 }
 
@@ -74,7 +83,7 @@ func (d *Disk) exemptBlobs() (blobs []exemptBlob) {
 			claimed := d.blobs[status.Digest]
 			blobs = append(blobs, exemptBlob{
 				Status:    status,
-				lastClaim: d.lastClaims[status.Digest],
+				last:      d.lastClaims[status.Digest],
 				isClaimed: claimed != nil && claimed.moves,
 			})
 		}
@@ -84,41 +93,51 @@ func (d *Disk) exemptBlobs() (blobs []exemptBlob) {
 	return blobs
 }
 
-// isNeeded reports whether a delivery will continue an unfinished blob.
+// isNeeded reports whether the site still needs an unfinished blob.
 func (d *Disk) isNeeded(b exemptBlob) bool {
 	switch {
 	case !d.MovesBlobs():
 		return false
-	case b.lastClaim == nil:
+	case b.last.Claim == nil:
 		return time.Since(d.Started) < claimAgainWithin
 	}
-	return d.Lacks(b.lastClaim.Repo, b.Digest)
+	return d.Lacks(b.last.Repo, b.Digest)
 }
 
-// unfinishedFor returns the unfinished blobs that may be removed for a claim. revocable is the number of bytes that
-// may be removed as well, once the claims that c outranks have ended.
+// unfinishedFor returns the unfinished blobs that may be removed for a claim, the least valuable first. revocable is the
+// number of bytes that may be removed as well, once the claims of a lower priority have ended.
 func (d *Disk) unfinishedFor(c *Claim) (expendable []exemptBlob, revocable int64) {
+	var unneeded, needed []exemptBlob
 	for _, b := range d.exemptBlobs() {
-		isOutranked := b.lastClaim != nil && c.outranks(b.lastClaim)
+		if c.Moves[b.Digest] {
+			continue // c continues this blob
+		}
+
+		hasLowerPriority := b.last.Claim != nil && c.hasPriorityOver(b.last.Claim)
 		switch {
-		case c.Moves[b.Digest]: // c continues this blob
-		case b.isClaimed && isOutranked:
+		case b.isClaimed && hasLowerPriority:
 			revocable += b.Received
 		case b.isClaimed:
-		case isOutranked || !d.isNeeded(b):
-			expendable = append(expendable, b)
+		case !d.isNeeded(b):
+			unneeded = append(unneeded, b)
+		case hasLowerPriority, b.isOld():
+			needed = append(needed, b)
+		case b.last.wasRefused:
+			// Otherwise two unfinished images could each keep the space that the other lacks.
+			needed = append(needed, b)
 		}
 	}
-	return expendable, revocable
+	return append(unneeded, needed...), revocable
 }
 
-// removeUnfinished removes blobs until it has freed the given number of bytes.
-func (d *Disk) removeUnfinished(blobs []exemptBlob, bytes int64) {
+// removeUnfinished removes blobs until it has freed the given number of bytes, and reports whether it has got that far.
+func (d *Disk) removeUnfinished(blobs []exemptBlob, bytes int64) (isEnough bool) {
 	for _, b := range blobs {
 		if bytes > 0 && d.removeUnlessInUse(b) {
 			bytes -= b.Received
 		}
 	}
+	return bytes <= 0
 }
 
 // removeUnlessInUse removes an unfinished blob, unless a delivery has claimed it again or another site still gets it.
@@ -136,8 +155,9 @@ func (d *Disk) removeUnlessInUse(b exemptBlob) (removed bool) {
 // databases are in danger, it removes all of them.
 func (d *Disk) removeAbandoned() {
 	for _, b := range d.exemptBlobs() {
-		isOld := time.Since(b.UpdatedAt) > abandonedAfter
-		isAbandoned := isOld && !d.isNeeded(b)
+		isInTheWay := d.DataRoom() < int64(d.Config.Limits.Spool)
+		mayGo := b.isOld() || isInTheWay
+		isAbandoned := mayGo && !d.isNeeded(b)
 		if isAbandoned || !d.isHalfOfReserveFree() {
 			d.removeUnlessInUse(b)
 		}
