@@ -175,9 +175,9 @@ func testOneCopyLayerArrivesAfterThePlan(t *testing.T) {
 
 	var layers [][]byte
 	for i := range others {
-		layers = append(layers, registrytest.Bytes(uint64(i), size+1))
+		layers = append(layers, registrytest.Bytes(uint64(i), size-1))
 	}
-	shared := registrytest.Bytes(others, size)
+	shared := registrytest.Bytes(others, size) // the largest layer comes last
 	large := hq.push("app/large:1", registrytest.NewImage(1, append(layers, shared)...))
 	waitCarried(t, link, size)
 	small := hq.push("app/small:1", registrytest.NewImage(2, shared))
