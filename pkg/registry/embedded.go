@@ -75,8 +75,8 @@ type EmbeddedConfig struct {
 	// Embedded.Client.
 	Admit func(ctx context.Context, bytes int64, own bool) error
 	// MoveBlob, if set, renames a file that has the content of a SHA-256 digest to path. The file must be verified and
-	// synced, since the registry does neither. It is called when a client from Embedded.Client mounts a blob from the
-	// repository "fanout/spool". If it fails, that client uploads the blob.
+	// synced, since the registry does neither. It is called for the agent's own deliveries. If it fails, the agent
+	// uploads the blob.
 	MoveBlob func(digest, path string) error
 	// Platforms selects the entries of an index that the repository must have before it accepts the index. The
 	// zero value requires all entries.

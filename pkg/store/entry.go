@@ -85,9 +85,10 @@ type entry struct {
 	checkpointed int64 // the number of bytes that the stored checkpoint covers
 	resumed      bool  // true if the hash was restored from a checkpoint
 
-	// fresh means that all hashed bytes were hashed since the files were opened. synced means that Spool.Sync has
-	// succeeded since then. Closing the files clears both.
-	fresh, synced bool
+	// fresh means that all hashed bytes were hashed since the files were last opened.
+	fresh bool
+	// synced means that Spool.Sync has succeeded since the files were last opened.
+	synced bool
 	// writtenBack is the offset up to which the kernel was asked to write the content to the disk.
 	writtenBack int64
 }

@@ -53,7 +53,7 @@ type Config struct {
 
 	// Claimed, if set, reports whether the caller has reserved the disk space of a blob, whose file it will take with
 	// Spool.MoveTo. Such a blob is exempt: it does not count towards SpoolBytes, and is never evicted. After Open, all
-	// unfinished blobs are exempt, too. The caller removes the exempt blobs that it does not need.
+	// unfinished blobs and those larger than SpoolBytes are exempt, too. The caller removes those that it does not need.
 	Claimed func(digest string) bool
 	// Admit, if set, returns an error if the disk has no space for the missing bytes of an exempt blob. It is called
 	// when an ingest is opened, and before each write.

@@ -12,7 +12,7 @@ const (
 const (
 	resentBreak    = "break"    // the bytes belonged to an incomplete piece when a stream broke
 	resentMismatch = "mismatch" // the content did not match its digest
-	resentEvicted  = "evicted"  // the blob was fetched before, but has been evicted from the spool
+	resentEvicted  = "evicted"  // the blob was fetched before, but this site no longer has it
 	// resentPassed is for bytes that passed this site before without being stored, because the spool was too
 	// small.
 	resentPassed = "passed"

@@ -163,7 +163,8 @@ func (s *Server) verifySuspect(ctx context.Context, req *transferv1.FetchRequest
 	verifier, canVerify := s.cfg.Local.(blobVerifier)
 	if canVerify && err != nil {
 		// The spool has no intact copy, so the registry may have sent the bytes, or may have the same file.
-		s.logVerifyError(digest, verifier.VerifyBlob(ctx, req.GetPurpose().GetRepository(), digest, req.GetSize()))
+		registryErr := verifier.VerifyBlob(ctx, req.GetPurpose().GetRepository(), digest, req.GetSize())
+		s.logVerifyError(digest, registryErr)
 	}
 	s.logVerifyError(digest, err)
 }

@@ -10,8 +10,8 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// The spool may be unable to hold a blob, because the blob is larger than the spool or other content needs the
-// space. Such a blob passes through this site in a window: a small part of the spool that holds only the bytes
+// The spool may be unable to hold a blob that is not exempt, because it is larger than the spool or other content needs
+// the space. Such a blob passes through this site in a window: a small part of the spool that holds only the bytes
 // that have arrived and not yet been read. A flight that writes to a window is called a passage.
 //
 // A window has only one reader, the upload to this site's registry. All others get ErrLater until the registry

@@ -99,7 +99,8 @@ func TestUpdateHasASmallDelta(t *testing.T) {
 	base := &memory{}
 	must(0, layerdelta.Unpack(t.Context(), bytes.NewReader(old), digest.FromBytes(old).String(), base))
 	unpack := func(context.Context, bool) (layerdelta.File, error) { return base, nil }
-	delta := must(layerdelta.Make(t.Context(), unpack, func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(next)), nil },
+	openNext := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(next)), nil }
+	delta := must(layerdelta.Make(t.Context(), unpack, openNext,
 		layerdelta.Options{Target: digest.FromBytes(next).String(), Workers: 1, Memory: 128 << 20,
 			Scratch: func() (layerdelta.File, error) { return &memory{}, nil }}))
 	defer delta.Close()

@@ -246,8 +246,23 @@ func (d *Doctor) checkDisk() Check {
 	}
 
 	used, limit := d.Spool.Usage()
-	c := pass(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
-		phrase.Bytes(used), phrase.Bytes(limit)))
+	text := fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
+		phrase.Bytes(used), phrase.Bytes(limit))
+	if unfinished := d.unfinishedBytes(); unfinished > 0 {
+		text += ", and unfinished layers take another " + phrase.Bytes(unfinished)
+	}
+
+	c := pass(name, text)
 	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
 	return applyProblems(c.withCause(cause.DiskLow), problem.OfDisk(disk))
+}
+
+// unfinishedBytes returns the space of the blobs in the spool that do not count towards its limit.
+func (d *Doctor) unfinishedBytes() (bytes int64) {
+	for _, blob := range d.Spool.List() {
+		if blob.Exempt {
+			bytes += blob.Received
+		}
+	}
+	return bytes
 }

@@ -79,7 +79,7 @@ func (m *Measures) restoreLastSuccess(lastSuccess prometheus.Gauge) error {
 }
 
 var (
-	descSpoolUsed    = prometheus.NewDesc("fanout_spool_used_bytes", "Bytes in the spool.", nil, nil)
+	descSpoolUsed    = prometheus.NewDesc("fanout_spool_used_bytes", "Bytes that count towards the limit of the spool.", nil, nil)
 	descSpoolLimit   = prometheus.NewDesc("fanout_spool_limit_bytes", "Maximum size of the spool.", nil, nil)
 	descSpoolEvicted = prometheus.NewDesc("fanout_spool_evicted_bytes_total",
 		"Bytes deleted from the spool to free space.", nil, nil)

@@ -113,13 +113,13 @@ func (d *delivery) claimRank() transfer.Rank {
 // disk calls revoke if it takes the space back.
 func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
 	missing, totalBytes := d.bytesToWrite(plan)
-	d.progress.moves = d.blobsToMove(missing)
+	d.progress.handovers = d.blobsToHandOver(missing)
 	release, err = d.deliverer.Disk.Claim(ctx, &space.Claim{
-		Repo:    d.deliverer.Store.Name(d.progress.repo),
-		Missing: missing,
-		Moves:   d.progress.moves,
-		Rank:    d.claimRank,
-		Revoke:  revoke,
+		Repo:      d.deliverer.Store.Name(d.progress.repo),
+		Missing:   missing,
+		Handovers: d.progress.handovers,
+		Rank:      d.claimRank,
+		Revoke:    revoke,
 	})
 	if err != nil {
 		return nil, d.handleFailedClaim(totalBytes, err)

@@ -21,9 +21,9 @@ import (
 
 // pushBlob puts a blob into the registry, in one of four ways:
 //
-//   - It mounts the blob from another repository, if step.From names some.
+//   - It mounts the blob from another repository, if one has it.
 //   - It reads the blob from the source into the spool (the agent's disk cache), and uploads it while it arrives.
-//   - If the registry is embedded, it moves the complete file from the spool into the registry instead: see move_blob.go.
+//   - If the registry is embedded, it moves the complete file from the spool into the registry instead: see handover.go.
 //   - If the blob does not fit into the spool, it uses a window: a small part of the spool, from which each part
 //     of the blob is dropped after its upload.
 func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *tracing.Span) (err error) {
@@ -56,9 +56,9 @@ func (d *delivery) pushBlob(ctx context.Context, step reconcile.Step, span *trac
 	return d.recordBlob(step, blobUpload, mounted)
 }
 
-// mountOrUpload mounts a blob, or uploads it from the spool. It returns a *source.TooLargeError if the blob must
-// go through a window instead. Other uploads of the blob may wait until the caller calls endTurn, which it must do
-// even after an error.
+// mountOrUpload mounts a blob, or hands it over or uploads it from the spool. It returns a *source.TooLargeError if the
+// blob must go through a window instead. Other uploads of the blob may wait until the caller calls endTurn, which it must
+// do even after an error.
 func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *upload) (mounted bool, endTurn func(), _ error) {
 	noTurn := func() {}
 	mountFrom, err := d.mountSources(step)
@@ -75,7 +75,7 @@ func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *up
 		return false, noTurn, err
 	}
 	if d.deliverer.Registry.Embedded == nil {
-		mounted, err := d.pushUnlessPresent(ctx, u, step.From)
+		mounted, err := d.pushUnlessPresent(ctx, u, nil /* mountFrom */)
 		return mounted, noTurn, err
 	}
 
@@ -89,8 +89,8 @@ func (d *delivery) mountOrUpload(ctx context.Context, step reconcile.Step, u *up
 	if err != nil {
 		return false, endTurn, err
 	}
-	if len(mountFrom) == 0 && d.progress.moves[step.Digest] {
-		return false, endTurn, d.moveBlob(ctx, u)
+	if len(mountFrom) == 0 && d.progress.handovers[step.Digest] {
+		return false, endTurn, d.handOver(ctx, u)
 	}
 	mounted, err = d.pushUnlessPresent(ctx, u, mountFrom)
 	return mounted, endTurn, err

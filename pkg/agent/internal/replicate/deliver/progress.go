@@ -28,8 +28,8 @@ type progress struct {
 	// hadImage means that the registry already had the image. Blobs that the delivery finds or mounts then do
 	// not count as saved transfers.
 	hadImage bool
-	// moves has the digests of the blobs whose files will move from the spool into the registry.
-	moves map[string]bool
+	// handovers has the digests of the blobs whose files will move from the spool into the registry.
+	handovers map[string]bool
 
 	// absentForeign is true for the foreign layers (layers with a download URL, which a registry need not
 	// store) without which the image is delivered.

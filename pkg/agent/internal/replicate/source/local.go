@@ -26,8 +26,7 @@ type Local struct {
 	Registry *local.Registry // nil at a witness, which has no registry
 	Checks   *local.Checks   // reports whether the registry works
 	Store    naming.Store
-	// CatalogName returns the repository of the catalog that has a name in the registry, if there is one. It is nil if
-	// no repository is renamed.
+	// CatalogName returns the repository of the catalog that has a name in the registry, if there is one.
 	CatalogName     func(name string) (repo string, ok bool)
 	Platforms       registry.PlatformSelector // the platforms that this site subscribes to
 	ManifestLimiter ManifestLimiter

@@ -117,10 +117,7 @@ func (srv *Server) readFromAnyRepository(
 func (srv *Server) otherRepositoryWith(digest, except string) (repo string, ok bool) {
 	names, _ := srv.Local.Store.BlobRepositories(digest)
 	for _, name := range names {
-		repo, ok := name, true
-		if srv.Local.CatalogName != nil {
-			repo, ok = srv.Local.CatalogName(name)
-		}
+		repo, ok := srv.Local.CatalogName(name)
 		if ok && repo != except {
 			return repo, true
 		}

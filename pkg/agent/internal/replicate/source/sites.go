@@ -177,6 +177,8 @@ func (b *spooledBlob) Wait(ctx context.Context, off int64) (int64, error) {
 	return n, err
 }
 
+var _ Spooled = (*spooledBlob)(nil)
+
 // Sync implements Spooled.
 func (b *spooledBlob) Sync(ctx context.Context) error {
 	if err := b.flight.Wait(ctx); err != nil {

@@ -18,8 +18,8 @@ type Claim struct {
 	Repo string
 	// Missing maps the digest of each blob to the number of its bytes that the registry does not have yet.
 	Missing map[string]int64
-	// Moves has the digests of those blobs whose files will move from the spool into the registry.
-	Moves map[string]bool
+	// Handovers has the digests of those blobs whose files will move from the spool into the registry.
+	Handovers map[string]bool
 
 	// Rank returns the current priority of the blobs on the link to the parent group. A claim can take the space of
 	// a claim with a lower rank. A claim without Rank and Revoke is never revoked, and revokes no other claim.
@@ -57,13 +57,12 @@ func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) 
 
 	d.noteLastClaim(c, false /* wasRefused */)
 	if err := d.makeRoom(ctx, c, func() int64 { return d.tryClaim(c) }); err != nil {
-		d.noteLastClaim(c, ctx.Err() == nil)
-		d.forgetLastClaims(c)
+		wasRefused := ctx.Err() == nil
+		d.noteLastClaim(c, wasRefused)
 		return nil, err
 	}
 
 	return func() {
-		defer d.forgetLastClaims(c)
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.releaseLocked(c)
@@ -79,8 +78,8 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 	var added int64
 	for digest := range c.Missing {
 		if d.blobs[digest] == nil {
-			_, bytes := d.spaceFor(c, digest)
-			added = min(added+min(bytes, unlimited), unlimited)
+			_, unreserved := d.spaceFor(c, digest)
+			added = min(added+min(unreserved, unlimited), unlimited)
 		}
 	}
 	shortfall = d.shortfall(added)
@@ -106,11 +105,16 @@ func (d *Disk) tryClaim(c *Claim) (shortfall int64) {
 
 // reserveLocked reserves the space for a blob of c that no other claim includes. The caller must hold d.mu.
 func (d *Disk) reserveLocked(c *Claim, digest string) {
-	bytes, _ := d.spaceFor(c, digest)
-	d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes, lastProgress: time.Now(), moves: c.Moves[digest]}
-	d.claimed.Add(bytes)
+	unwritten, _ := d.spaceFor(c, digest)
+	d.blobs[digest] = &claimedBlob{
+		granted:      unwritten,
+		unwritten:    unwritten,
+		lastProgress: time.Now(),
+		moves:        c.Handovers[digest],
+	}
+	d.claimed.Add(unwritten)
 
-	if c.Moves[digest] {
+	if c.Handovers[digest] {
 		d.Spool.Exempt(digest)
 	}
 }

@@ -64,7 +64,7 @@ func (d *Disk) AdmitToSpool(digest string, missing int64) error {
 // yet.
 func (d *Disk) spaceFor(c *Claim, digest string) (unwritten, unreserved int64) {
 	size := c.Missing[digest]
-	if !c.Moves[digest] {
+	if !c.Handovers[digest] {
 		return size, size
 	}
 

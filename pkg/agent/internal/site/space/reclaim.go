@@ -180,9 +180,13 @@ func (d *Disk) choosePlan(claim *Claim, usage diskUsage, shortfall int64) (recla
 // carryOut shrinks the spool and removes images, as a plan says. The caller must hold d.reclaimLock.
 func (d *Disk) carryOut(ctx context.Context, plan reclaimPlan, usage diskUsage) {
 	d.Spool.Shrink(plan.spoolBytes)
-	if isEnough := d.removeUnfinished(usage.unfinished, plan.spoolBytes-usage.idleSpool); !isEnough {
+
+	rest := plan.spoolBytes - usage.idleSpool
+	isEnough := d.removeUnfinished(usage.unfinished, rest)
+	if !isEnough {
 		return // another site still gets such a blob, so the images would go in vain
 	}
+
 	if plan.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")
 		d.collect(ctx, plan)

@@ -52,23 +52,8 @@ func (d *Disk) noteLastClaim(c *Claim, wasRefused bool) {
 	if d.lastClaims == nil {
 		d.lastClaims = map[string]lastClaim{}
 	}
-	for digest := range c.Moves {
+	for digest := range c.Handovers {
 		d.lastClaims[digest] = lastClaim{Claim: c, wasRefused: wasRefused}
-	}
-}
-
-// forgetLastClaims forgets the last claims of those blobs of c that are neither in the spool nor claimed.
-func (d *Disk) forgetLastClaims(c *Claim) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for digest := range c.Moves {
-		d.forgetLastClaimLocked(digest)
-	}
-}
-
-func (d *Disk) forgetLastClaimLocked(digest string) {
-	if _, err := d.Spool.Stat(digest); err != nil && d.blobs[digest] == nil {
-		delete(d.lastClaims, digest)
 	}
 }
 
@@ -107,9 +92,9 @@ func (d *Disk) isNeeded(b exemptBlob) bool {
 // unfinishedFor returns the unfinished blobs that may be removed for a claim, the least valuable first. revocable is the
 // number of bytes that may be removed as well, once the claims of a lower priority have ended.
 func (d *Disk) unfinishedFor(c *Claim) (expendable []exemptBlob, revocable int64) {
-	var unneeded, needed []exemptBlob
+	var unneeded, lastResort []exemptBlob
 	for _, b := range d.exemptBlobs() {
-		if c.Moves[b.Digest] {
+		if c.Handovers[b.Digest] {
 			continue // c continues this blob
 		}
 
@@ -121,13 +106,13 @@ func (d *Disk) unfinishedFor(c *Claim) (expendable []exemptBlob, revocable int64
 		case !d.isNeeded(b):
 			unneeded = append(unneeded, b)
 		case hasLowerPriority, b.isOld():
-			needed = append(needed, b)
+			lastResort = append(lastResort, b)
 		case b.last.wasRefused:
 			// Otherwise two unfinished images could each keep the space that the other lacks.
-			needed = append(needed, b)
+			lastResort = append(lastResort, b)
 		}
 	}
-	return append(unneeded, needed...), revocable
+	return append(unneeded, lastResort...), revocable
 }
 
 // removeUnfinished removes blobs until it has freed the given number of bytes, and reports whether it has got that far.
@@ -166,6 +151,8 @@ func (d *Disk) removeAbandoned() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for digest := range d.lastClaims {
-		d.forgetLastClaimLocked(digest)
+		if _, err := d.Spool.Stat(digest); err != nil && d.blobs[digest] == nil {
+			delete(d.lastClaims, digest)
+		}
 	}
 }

@@ -99,9 +99,9 @@ func newLayer(seed uint64, pieces int64, priority transferv1.Priority) layer {
 func (d *smallDisk) attempt(l layer, pieces int) error {
 	size := int64(len(l.content))
 	release, err := d.Claim(d.t.Context(), &Claim{
-		Missing: map[string]int64{l.digest: size},
-		Moves:   map[string]bool{l.digest: true},
-		Rank:    func() transfer.Rank { return transfer.Rank{Priority: l.priority, Left: size} },
+		Missing:   map[string]int64{l.digest: size},
+		Handovers: map[string]bool{l.digest: true},
+		Rank:      func() transfer.Rank { return transfer.Rank{Priority: l.priority, Left: size} },
 	})
 	if err != nil {
 		return err

@@ -8,31 +8,31 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 )
 
-// The embedded registry can take the file of a blob out of the spool, so the site writes and hashes each byte once.
+// In a handover, the embedded registry takes the file of a blob out of the spool, so the site writes and hashes each byte once.
 // The delivery asks for that with a mount from registry.SpoolRepository. If the file can't move, the mount turns into
 // an upload, as any other mount does.
 
-// blobsToMove returns those of the missing blobs whose files will move into the registry. The others are uploaded.
-func (d *delivery) blobsToMove(missing map[string]int64) map[string]bool {
+// blobsToHandOver returns those of the missing blobs whose files will move into the registry. The others are uploaded.
+func (d *delivery) blobsToHandOver(missing map[string]int64) map[string]bool {
 	if !d.deliverer.Disk.MovesBlobs() {
 		return nil
 	}
 
-	moves := map[string]bool{}
+	handovers := map[string]bool{}
 	for digest := range missing {
 		switch {
 		case digests.IsSHA512(digest): // the registry needs the SHA-256 digest, and so must read the blob
 		case d.continuesUpload(digest): // the registry has the start of the blob
 		case d.deliverer.IsCachedOnDemand(digest): // the spool keeps its file
 		default:
-			moves[digest] = true
+			handovers[digest] = true
 		}
 	}
-	return moves
+	return handovers
 }
 
-// moveBlob waits until a blob is verified and on the disk, and then moves its file into the repository.
-func (d *delivery) moveBlob(ctx context.Context, u *upload) error {
+// handOver waits until a blob is verified and on the disk, and then moves its file into the repository.
+func (d *delivery) handOver(ctx context.Context, u *upload) error {
 	if err := u.awaitAllBytes(ctx); err != nil {
 		return err
 	}
