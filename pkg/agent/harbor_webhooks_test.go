@@ -61,6 +61,10 @@ func testHarborWebhooksUnreachable(t *testing.T) {
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight = true })
 	m.cfg.Webhook.URL = "http://" + freeAddr(t) + "/hooks/harbor"
 	m.start().waitReady()
+
+	// The only project is the agent's own, and readiness does not wait for that.
+	until(t, "the agent's project has its webhook", func() bool { return len(h.Webhooks("fanout")) > 0 })
+
 	m.doctor.HookWait = 300 * time.Millisecond
 	if c := m.checkHarbor(t, "webhooks of projects"); c.State != diagnose.CheckWarn || !strings.Contains(c.Detail, "did not report a push to "+m.cfg.Webhook.URL) {
 		t.Errorf("%+v", c)
