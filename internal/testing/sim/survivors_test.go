@@ -20,6 +20,7 @@ func (s *sim) noteSurvivors(away []*group) {
 	survivors := map[*group]*catalog.Snapshot{}
 	s.sleep(inFlight)
 	for _, province := range s.hq().children {
+		s.awaitReceivedRecords(province)
 		if len(province.sites) > 1 && slices.Contains(away, province) {
 			survivors[province] = province.newestCatalog()
 		} else {
@@ -36,6 +37,23 @@ func (s *sim) noteSurvivors(away []*group) {
 	}
 	for _, f := range s.allRefs() {
 		s.noteLossOf(f, away)
+	}
+}
+
+// awaitReceivedRecords waits until a province has stored what it has got from headquarters. A leader whose disk is full repeats
+// the write of its raft log, so these records survive although its catalog does not show them yet.
+func (s *sim) awaitReceivedRecords(province *group) {
+	var last uint64
+	s.locked(func() { last = s.catalog.Position().GetRevision() })
+
+	for _, t := range province.sites {
+		s.until(t.name+" has stored its records", func() error {
+			a := t.running().supervisor.Agent()
+			if a == nil || a.Node.Catalog().Position().GetRevision() >= last {
+				return nil
+			}
+			return a.Node.DiskTrouble()
+		})
 	}
 }
 
