@@ -78,8 +78,11 @@ func (s *sim) noteLossOf(f *ref, away []*group) {
 		t.loses(f)
 	}
 
+	// A city that is cut off may have subscribed although no province has got the ref for it yet.
 	provinces := s.provincesWith(f)
-	f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
+	isDemanded := slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
+	f.onlyAtHeadquarters = !isDemanded || len(provinces) == 0
+
 	f.survives = map[*group]int{}
 	for _, province := range provinces {
 		revision := s.survivors[province].Position().GetRevision()
