@@ -121,7 +121,8 @@ func (e *entry) startWriteBack() {
 	}
 
 	e.mu.Lock()
-	start, end := e.writtenBack, e.hashed
+	start := e.writtenBack
+	end := e.hashed
 	isDue := end-start >= writeBackBytes
 	if isDue {
 		e.writtenBack = end

@@ -306,7 +306,8 @@ func splitWith(ctx context.Context, m method, open Opener, opts Options, filter 
 		return nil, errors.Join(err, d.discard())
 	}
 
-	tarSize, blobSize := tarCounter.written, blobCounter.written
+	tarSize := tarCounter.written
+	blobSize := blobCounter.written
 	if tarSize/maxGrowth > blobSize {
 		err := fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
 		return nil, errors.Join(err, d.discard())

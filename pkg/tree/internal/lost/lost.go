@@ -202,7 +202,8 @@ func (r Records) earlierImages(snap *catalog.Snapshot, n *newest) (images []*tre
 // missesPurge reports whether a record may have a purged image only because its children have not heard of the purge.
 // Otherwise its tag has kept the image from the purge, or the image was pushed again.
 func (r Records) missesPurge(snap *catalog.Snapshot, n *newest, digest string) bool {
-	repo, history := n.record.GetRepository(), recovery.HistoryOf(snap)
+	repo := n.record.GetRepository()
+	history := recovery.HistoryOf(snap)
 	if !snap.Purged(repo, digest) {
 		return false
 	}

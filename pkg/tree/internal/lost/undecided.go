@@ -31,7 +31,8 @@ func (n *newest) canBeUndecided(snap *catalog.Snapshot) bool {
 
 // continuesRollout reports whether the groups only are further in a rollout that headquarters still runs.
 func (n *newest) continuesRollout(snap *catalog.Snapshot, shown []*treev1.ShownImage) bool {
-	ref, top := catalog.RefOf(n.record), recovery.LastRollout(n.record)
+	ref := catalog.RefOf(n.record)
+	top := recovery.LastRollout(n.record)
 	if top == nil || snap.ActiveRollout(ref).GetId() != top.GetRollout() {
 		return false
 	}
@@ -106,7 +107,9 @@ func (n *newest) candidates(earlier []*catalogv1.Release, shown []*treev1.ShownI
 
 func (n *newest) keepUndecided(candidates, push []*catalogv1.Release) *catalogv1.TakeBack {
 	rec := proto.CloneOf(n.record)
-	rec.Releases, rec.Signature, rec.Deleted = slices.Concat(candidates, push), nil, true
+	rec.Releases = slices.Concat(candidates, push)
+	rec.Signature = nil
+	rec.Deleted = true
 	return &catalogv1.TakeBack{Record: rec, Decided: n.decision(""), Undecided: true}
 }
 

@@ -192,7 +192,8 @@ func (d *delivery) checkSpace(bytes int64) error {
 
 	// A later attempt must not answer a fresh refusal by waking the refused image. Each refusal can wake this ref,
 	// so the two would wake each other without end.
-	if isFirstAttempt || (isAwaited && !shortage.IsFresh()) {
+	awaitsOldRefusal := isAwaited && !shortage.IsFresh()
+	if isFirstAttempt || awaitsOldRefusal {
 		deliverer.Queue.WakeKey(queue.Recovery, queue.KeyOf(shortage.Ref))
 	}
 	return shortage
