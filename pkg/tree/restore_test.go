@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -208,7 +209,10 @@ func testAcceptReplacesCatalog(t *testing.T) {
 	}
 	first := root(t, hq).publish("app", "v1", "one")
 	hq[0].publish("app", "gone", "gone")
-	until(t, "all follow", func() bool { return sz[0].shows("app", "gone", "gone") })
+	// A follower learns of a commit with the next heartbeat, which may be after the city has the change.
+	for _, s := range slices.Concat(gd, sz) {
+		until(t, s.cfg.Site+" follows", func() bool { return s.shows("app", "gone", "gone") })
+	}
 	// The province's root may change at each step: with such short timeouts, a busy machine causes elections.
 	if _, _, err := acceptAt(t, gd, ""); !errors.Is(err, tree.ErrRefused) ||
 		!has(err.Error(), "no foreign epoch") {
