@@ -17,7 +17,6 @@ var (
 	repositoryPattern = regexp.MustCompile(
 		`^[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*$`)
 	tagPattern      = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$`)
-	digestPattern   = regexp.MustCompile(`^sha256:[a-f0-9]{64}$`)
 	fallbackPattern = regexp.MustCompile(`^(sha256|sha512)-([a-f0-9]{64})$`)
 	cosignPattern   = regexp.MustCompile(`^sha256-([a-f0-9]{64})\.(sig|att|sbom)$`)
 	holdPattern     = regexp.MustCompile(`^fanout-hold\.[a-f0-9]{12}$`)
@@ -47,7 +46,7 @@ func ValidTag(s string) bool { return tagPattern.MatchString(s) }
 
 // ValidDigest reports whether s is a SHA-256 digest. Images and referrers are always identified by such a
 // digest.
-func ValidDigest(s string) bool { return digestPattern.MatchString(s) }
+func ValidDigest(s string) bool { return digests.Valid(s) && !digests.IsSHA512(s) }
 
 // IsSupportedDigest reports whether s is a SHA-256 or a SHA-512 digest. SHA-512 is supported for the content below
 // an image, such as its layers.

@@ -92,7 +92,11 @@ type Registry struct {
 	inProcess *memoryListener
 }
 
-var silenceLogrus = sync.OnceFunc(func() { logrus.SetOutput(io.Discard) })
+// silenceLogrus disables the log of the distribution registry. The level spares it from formatting a line for each request.
+var silenceLogrus = sync.OnceFunc(func() {
+	logrus.SetOutput(io.Discard)
+	logrus.SetLevel(logrus.PanicLevel)
+})
 
 // New prepares Dir and binds the address, so that the address is known before Run.
 func New(cfg Config) (*Registry, error) {

@@ -2,20 +2,28 @@ package embedded
 
 import (
 	"net/http"
-	"regexp"
+	"strings"
 
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// repositoryRoute matches the URL paths that belong to a repository, and captures its name. It identifies a
-// path by its end, since a repository may have a name such as team/manifests/blobs.
-var repositoryRoute = regexp.MustCompile(`(?s)^/v2/(.+)/(?:(?:manifests|blobs|tags|referrers)/[^/]*|blobs/uploads/[^/]*)$`)
+// routes are the parts of a URL path that stand between the name of a repository and the last element.
+var routes = []string{"/manifests", "/blobs", "/tags", "/referrers", "/blobs/uploads"}
 
 // rawRepositoryOf returns the repository name in the path of a request, even if the name is invalid. It
-// returns "" if the path has none.
+// returns "" if the path has none. It reads the path from its end, since a repository may have a name such as
+// team/manifests/blobs.
 func rawRepositoryOf(r *http.Request) string {
-	if match := repositoryRoute.FindStringSubmatch(r.URL.Path); match != nil {
-		return match[1]
+	path, ok := strings.CutPrefix(r.URL.Path, "/v2/")
+	lastSlash := strings.LastIndexByte(path, '/')
+	if !ok || lastSlash < 0 {
+		return ""
+	}
+
+	for _, route := range routes {
+		if name, ok := strings.CutSuffix(path[:lastSlash], route); ok {
+			return name
+		}
 	}
 	return ""
 }
