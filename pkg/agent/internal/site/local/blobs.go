@@ -51,10 +51,10 @@ func (r *Registry) IsBlobRecorded(repo, digest string, size int64) (bool, error)
 
 // StoredSize returns the size that the registry states for a blob that is expected to have the given size. It
 // reads the last byte to bypass the registry's cache: see registry.StoredSize. The embedded registry has no
-// cache, so StatBlob is enough there.
+// cache, so the size of the file is enough there.
 func (r *Registry) StoredSize(ctx context.Context, repo, digest string, size int64) (int64, error) {
 	if r.Embedded != nil {
-		return r.StatBlob(ctx, repo, digest)
+		return r.statFile(ctx, repo, digest)
 	}
 	return registry.StoredSize(ctx, r.Client, repo, digest, size)
 }

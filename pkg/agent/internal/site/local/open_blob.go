@@ -2,7 +2,12 @@ package local
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io"
+	"io/fs"
+
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // OpenBlob is like Client.OpenBlob, but reads the file of an embedded registry directly. If that file is missing or too
@@ -14,6 +19,25 @@ func (r *Registry) OpenBlob(ctx context.Context, repo, digest string, off, lengt
 		}
 	}
 	return r.Client.OpenBlob(ctx, repo, digest, off, length)
+}
+
+// statFile is like StatBlob for an embedded registry. A delivery asks twice for each blob, so the two usual answers
+// come from the disk. Any other case is left to a request, which also repairs the registry's links.
+func (r *Registry) statFile(ctx context.Context, repo, digest string) (int64, error) {
+	file, err := r.Embedded.OpenBlob(r.Store.Name(repo), digest)
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, fmt.Errorf("blob %s@%s: %w", repo, digest, registry.ErrNotFound)
+	}
+	if err != nil {
+		return r.StatBlob(ctx, repo, digest)
+	}
+	defer file.Close()
+
+	info, err := file.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return r.StatBlob(ctx, repo, digest)
+	}
+	return info.Size(), nil
 }
 
 // openFile opens a range of a blob in the embedded registry. A negative length means the rest of the blob.
