@@ -26,7 +26,7 @@ func BenchmarkOneHop(b *testing.B) {
 		heldBytes, heldObjects := heap(bytesMetric), heap(objectsMetric)
 		digest := push(b, sites["hq-a"], ref, img)
 		begin := time.Now()
-		within(b, 10*time.Minute, "delivery", func() error { return checkServes(b, sites["gd-a"], ref, digest) })
+		awaitClosely(b, sites["gd-a"], ref, digest)
 		fanout += time.Since(begin)
 		used += sites["hq-a"].cpuTime() + sites["gd-a"].cpuTime() - before
 		allocated, objects = allocated+heap(bytesMetric)-heldBytes, objects+heap(objectsMetric)-heldObjects
@@ -43,6 +43,21 @@ func BenchmarkOneHop(b *testing.B) {
 	b.ReportMetric(allocated/(1<<20)/(mib/1024), "MiB-allocated/GiB")
 	b.ReportMetric(used.Seconds()/(mib/1024), "cpu-s/GiB") // includes the push to headquarters' registry
 	b.ReportMetric(objects/(mib/1024), "allocations/GiB")
+}
+
+// awaitClosely waits until a site serves an image. It asks every 10 ms, because the pauses of within would add a tenth to
+// a delivery of one second.
+func awaitClosely(b *testing.B, s *site, ref, digest string) {
+	deadline := time.Now().Add(waitLimit)
+	for range time.Tick(10 * time.Millisecond) {
+		err := checkServes(b, s, ref, digest)
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			b.Fatalf("delivery: not within %s: %v", waitLimit, err)
+		}
+	}
 }
 
 // BenchmarkCutThrough sends one layer through three tiers over links of a fixed rate. At best, this takes as
