@@ -105,42 +105,40 @@ func ReadBase(ctx context.Context, blob io.Reader, digest string, packed bool, s
 		return nil, err
 	}
 
-	write := Unpack
-	if packed {
-		write = copyPacked
-	}
-	if err := write(ctx, blob, digest, file); err != nil {
+	err = cores.Run(func() error { return copyBase(ctx, file, blob, digest, packed) })
+	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
 }
 
-// Unpack decompresses the blob of a base layer, and writes its tar. It returns an error if the blob does not
-// have the given digest.
-func Unpack(ctx context.Context, blob io.Reader, digest string, tar io.Writer) error {
-	return cores.Run(func() error {
-		hash := digests.New(digest)
-		blob := bufio.NewReaderSize(io.TeeReader(blob, hash), bufferSize)
-		plain, _, err := recompress.Unpack(blob)
+// copyBase does the work of ReadBase on the current thread.
+func copyBase(ctx context.Context, to io.Writer, blob io.Reader, digest string, packed bool) error {
+	hash := digests.New(digest)
+	blob = bufio.NewReaderSize(io.TeeReader(blob, hash), bufferSize)
+
+	content := blob
+	if !packed {
+		tar, _, err := recompress.Unpack(blob)
 		if err != nil {
 			return err
 		}
-		defer plain.Close()
+		defer tar.Close()
+		content = tar
+	}
+	if err := copyAll(ctx, to, content); err != nil {
+		return err
+	}
 
-		if err := copyAll(ctx, tar, plain); err != nil {
-			return err
-		}
+	// The decoder may have stopped before the end of the blob, but the digest must cover all of it.
+	if err := copyAll(ctx, io.Discard, blob); err != nil {
+		return err
+	}
 
-		// The decoder may have stopped before the end of the blob, but the digest must cover all of it.
-		if err := copyAll(ctx, io.Discard, blob); err != nil {
-			return err
-		}
-
-		if got := digests.Sum(hash); got != digest {
-			return fmt.Errorf("the base %s has the digest %s", digest, got)
-		}
-		return nil
-	})
+	if got := digests.Sum(hash); got != digest {
+		return fmt.Errorf("the base %s has the digest %s", digest, got)
+	}
+	return nil
 }
 
 // copyAll copies from a reader to a writer through a large buffer. Unlike io.Copy, it stops when ctx ends.

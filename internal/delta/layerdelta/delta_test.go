@@ -199,15 +199,21 @@ func TestMake_Errors(t *testing.T) {
 	}
 }
 
-func TestUnpack(t *testing.T) {
+func TestReadBase(t *testing.T) {
 	tar := text(1, 5000)
+	scratch := options().Scratch
 	for _, b := range builders {
-		blob, got := b.pack(tar), new(bytes.Buffer)
-		if err := Unpack(t.Context(), bytes.NewReader(blob), digests.Of(blob, ""), got); err != nil || !bytes.Equal(got.Bytes(), tar) {
-			t.Errorf("%s: the tar differs: %v", b.name, err)
-		}
-		if Unpack(t.Context(), bytes.NewReader(blob), digests.Of(nil, ""), io.Discard) == nil {
-			t.Errorf("%s: a wrong digest is accepted", b.name)
+		blob := b.pack(tar)
+		for packed, want := range map[bool][]byte{false: tar, true: blob} {
+			file, err := ReadBase(t.Context(), bytes.NewReader(blob), digests.Of(blob, ""), packed, scratch)
+			if err != nil || !bytes.Equal(file.(*memory).content, want) {
+				t.Errorf("%s, packed is %v: the content differs: %v", b.name, packed, err)
+			}
+
+			_, err = ReadBase(t.Context(), bytes.NewReader(blob), digests.Of(nil, ""), packed, scratch)
+			if err == nil {
+				t.Errorf("%s, packed is %v: a wrong digest is accepted", b.name, packed)
+			}
 		}
 	}
 }

@@ -2,14 +2,11 @@ package layerdelta
 
 import (
 	"bytes"
-	"context"
-	"fmt"
 	"io"
 
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/fanout-io/fanout/internal/delta/recompress"
-	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 // A layer in zstd:chunked has a separate frame for each file. A file that has not changed therefore has the same
@@ -74,16 +71,4 @@ func NeedsPackedBase(delta io.ReaderAt) bool {
 	var header [methodOffset + 1]byte
 	_, _ = delta.ReadAt(header[:], 0) // Apply reports a delta that can't be read
 	return header[methodOffset] == methodPacked
-}
-
-// copyPacked is like Unpack, but writes the blob as it is.
-func copyPacked(ctx context.Context, blob io.Reader, digest string, packed io.Writer) error {
-	hash := digests.New(digest)
-	if err := copyAll(ctx, packed, io.TeeReader(blob, hash)); err != nil {
-		return err
-	}
-	if got := digests.Sum(hash); got != digest {
-		return fmt.Errorf("the base %s has the digest %s", digest, got)
-	}
-	return nil
 }

@@ -72,13 +72,6 @@ func TestPacked_OlderReceiverGetsNoDelta(t *testing.T) {
 	}
 }
 
-func TestCopyPacked_ChecksTheDigest(t *testing.T) {
-	base, target := chunkedUpdate()
-	if copyPacked(t.Context(), bytes.NewReader(base), digests.Of(target, ""), io.Discard) == nil {
-		t.Fatal("a wrong base is accepted")
-	}
-}
-
 // The frames have blocks of all three types: compressed, raw, and a run of one byte.
 func TestAfterFirstFrame(t *testing.T) {
 	random := make([]byte, 200_000)

@@ -96,13 +96,14 @@ func TestUpdateHasASmallDelta(t *testing.T) {
 	old, _, errOld := sampleLayer(0)
 	next, _, errNext := sampleLayer(1)
 	must(0, errors.Join(errOld, errNext))
-	base := &memory{}
-	must(0, layerdelta.Unpack(t.Context(), bytes.NewReader(old), digest.FromBytes(old).String(), base))
-	unpack := func(context.Context, bool) (layerdelta.File, error) { return base, nil }
+
+	scratch := func() (layerdelta.File, error) { return &memory{}, nil }
+	unpack := func(ctx context.Context, packed bool) (layerdelta.File, error) {
+		return layerdelta.ReadBase(ctx, bytes.NewReader(old), digest.FromBytes(old).String(), packed, scratch)
+	}
 	openNext := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(next)), nil }
-	delta := must(layerdelta.Make(t.Context(), unpack, openNext,
-		layerdelta.Options{Target: digest.FromBytes(next).String(), Workers: 1, Memory: 128 << 20,
-			Scratch: func() (layerdelta.File, error) { return &memory{}, nil }}))
+	opts := layerdelta.Options{Target: digest.FromBytes(next).String(), Workers: 1, Memory: 128 << 20, Scratch: scratch}
+	delta := must(layerdelta.Make(t.Context(), unpack, openNext, opts))
 	defer delta.Close()
 	if delta.Size > int64(len(next))/50 {
 		t.Errorf("the delta has %d bytes, and the layer %d", delta.Size, len(next))
