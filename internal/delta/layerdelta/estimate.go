@@ -79,21 +79,16 @@ func timeFor(bytes int64, speed float64) time.Duration {
 }
 
 // diffTime returns the nominal time to compute a difference of diffSize bytes for a tar of tarSize bytes.
-func diffTime(tarSize, diffSize int64) time.Duration {
+func diffTime(method byte, tarSize, diffSize int64) time.Duration {
 	search := timeFor(diffSize, searchSpeed)
-	if float64(diffSize) > 0.9*float64(tarSize) {
-		// The tar is mostly random bytes, which the search skips quickly.
+
+	// The search skips random bytes quickly. Packed layers consist of them, and so does a tar that differs
+	// almost entirely.
+	isRandom := method == methodPacked || float64(diffSize) > 0.9*float64(tarSize)
+	if isRandom {
 		search /= randomSpeedup
 	}
 	return timeFor(tarSize, diffSpeed) + search
-}
-
-// diffTimeOf is diffTime for a method. The bytes in which packed layers differ are always random.
-func diffTimeOf(method byte, tarSize, diffSize int64) time.Duration {
-	if method != methodPacked {
-		return diffTime(tarSize, diffSize)
-	}
-	return timeFor(tarSize, diffSpeed) + timeFor(diffSize, searchSpeed*randomSpeedup)
 }
 
 // findTime returns the nominal time that findStreams needs for these streams. A stream that a zip file
@@ -154,7 +149,7 @@ func extrapolate(
 
 	estimate := m.estimate(tarSize, recipeSize)
 	estimate.Size += diffSize
-	estimate.Make += diffTimeOf(m.id, tarSize, diffSize)
+	estimate.Make += diffTime(m.id, tarSize, diffSize)
 
 	// Version 2 of the format also searches both tars for compressed streams. Only the target is searched
 	// here, so its time is doubled to cover the base.

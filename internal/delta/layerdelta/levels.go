@@ -256,7 +256,7 @@ func (d *Delta) tryDiff(
 		return errors.Join(err, written.close(), levels.close())
 	}
 
-	d.Make += diffTime(target.Size(), diff.Size())
+	d.Make += diffTime(d.method, target.Size(), diff.Size())
 	d.setDiffIfSmaller(levels, diff, rebuildTime)
 	return nil
 }

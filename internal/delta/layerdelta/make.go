@@ -125,7 +125,7 @@ func makeStreaming(ctx context.Context, base File, head []byte, open Opener, opt
 	}
 
 	diff := d.filterOutput
-	d.Make += diffTimeOf(d.method, d.Tar, diff.Size())
+	d.Make += diffTime(d.method, d.Tar, diff.Size())
 	d.setDiffIfSmaller(nil /* levels */, diff, d.Rebuild)
 	return d.Delta, nil
 }
