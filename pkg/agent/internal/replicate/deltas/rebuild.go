@@ -251,15 +251,16 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 
 // unpackedBase is the result of unpacking the base of a delta. Both fields are nil until that has been tried.
 type unpackedBase struct {
-	tar layerdelta.File
-	err error
+	// file has the tar of the base, or its blob if the delta needs the packed form.
+	file layerdelta.File
+	err  error
 }
 
 // close removes the temporary file. It may be called more than once.
 func (b *unpackedBase) close() {
-	if b.tar != nil {
-		_ = b.tar.Close()
-		b.tar = nil
+	if b.file != nil {
+		_ = b.file.Close()
+		b.file = nil
 	}
 }
 
@@ -268,7 +269,7 @@ func (a *attempt) unpackInto(ctx context.Context, base *unpackedBase) error {
 	// Unpacking may take as long as the transfer of the delta, plus half of the rebuild.
 	planned := timeFor(a.offer.GetSize(), a.rate()) + a.newRebuildJob().cost/2
 	base.err = a.runUnlessBehind(ctx, planned, func(ctx context.Context) (err error) {
-		base.tar, err = a.takeBase(ctx)
+		base.file, err = a.takeBase(ctx)
 		return err
 	})
 	return base.err
@@ -305,7 +306,7 @@ func (a *attempt) writeLayer(ctx context.Context, base *unpackedBase, delta *io.
 	// Only the delta shows that it starts from the packed base, so the tar was unpacked in vain.
 	if layerdelta.NeedsPackedBase(delta) {
 		base.close()
-		base.tar, base.err = a.unpackBase(ctx, a.base.layer, true /* packed */)
+		base.file, base.err = a.unpackBase(ctx, a.base.layer, true /* packed */)
 		if base.err != nil {
 			return 0, base.err
 		}
@@ -317,7 +318,7 @@ func (a *attempt) writeLayer(ctx context.Context, base *unpackedBase, delta *io.
 	err = a.runUnlessBehind(ctx, a.lanes.timeUntilDone(j), func(ctx context.Context) error {
 		applyDelta := func(w io.Writer) error {
 			opts := layerdelta.Options{Workers: workerCount(), Scratch: a.scratch.File}
-			return layerdelta.Apply(ctx, base.tar, delta, a.Request.Size, w, opts)
+			return layerdelta.Apply(ctx, base.file, delta, a.Request.Size, w, opts)
 		}
 		return a.lanes.run(ctx, j, func() (err error) {
 			saved, err = a.Write(ctx, delta.Size(), applyDelta)
