@@ -204,14 +204,12 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 	}
 
 	// The saving of a delta is counted when the blob is committed to the spool, and the upload may end before
-	// that. So wait for the commit. Its error does not matter, since the registry already has the blob.
+	// that. So wait for the commit. Its error is not reported, since the registry already has the blob.
 	have, size := b.flight.Progress()
 	isUploaded := result == nil && have == size // a mount succeeds without the blob
-	if isUploaded {
-		_ = b.flight.Wait(ctx)
-	}
+	isCommitted := isUploaded && b.flight.Wait(ctx) == nil
 
-	shouldEvict := isUploaded && b.isEvictable(ctx)
+	shouldEvict := isCommitted && !b.isWorthKeeping()
 	sent, saved = b.release()
 	if shouldEvict {
 		spool.Evict(b.req.Digest) // This must come after the release of the blob.
@@ -219,14 +217,10 @@ func (b *spooledBlob) Close(ctx context.Context, result error) (sent map[string]
 	return sent, saved
 }
 
-// isEvictable reports whether nobody needs the blob in the spool after its upload. In that case it waits until the
-// fetch has ended, and returns false if that has failed.
-func (b *spooledBlob) isEvictable(ctx context.Context) bool {
-	isWorthKeeping := b.neededOnDemand || !b.sites.IsLeaf()
-	if isWorthKeeping && !b.sites.Local.Store.Spool().IsExempt(b.req.Digest) {
-		return false
-	}
-	return b.flight.Wait(ctx) == nil
+// isWorthKeeping reports whether the blob should stay in the spool after its upload.
+func (b *spooledBlob) isWorthKeeping() bool {
+	mayBeNeeded := b.neededOnDemand || !b.sites.IsLeaf()
+	return mayBeNeeded && !b.sites.Local.Store.Spool().IsExempt(b.req.Digest)
 }
 
 // release closes the reader and releases the flight. It returns how many bytes each site has sent, and how many
