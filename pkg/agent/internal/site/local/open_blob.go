@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 
 	"github.com/fanout-io/fanout/internal/registry"
 )
@@ -14,7 +15,7 @@ import (
 // short, it sends the request after all, so that each failure has the same error in all kinds of registries.
 func (r *Registry) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (io.ReadCloser, error) {
 	if r.Embedded != nil {
-		if content, ok := r.openFile(ctx, repo, digest, off, length); ok {
+		if content, ok := r.openRange(ctx, repo, digest, off, length); ok {
 			return content, nil
 		}
 	}
@@ -24,35 +25,40 @@ func (r *Registry) OpenBlob(ctx context.Context, repo, digest string, off, lengt
 // statFile is like StatBlob for an embedded registry. A delivery asks twice for each blob, so the two usual answers
 // come from the disk. Any other case is left to a request, which also repairs the registry's links.
 func (r *Registry) statFile(ctx context.Context, repo, digest string) (int64, error) {
-	file, err := r.Embedded.OpenBlob(r.Store.Name(repo), digest)
+	file, size, err := r.openFile(repo, digest)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, fmt.Errorf("blob %s@%s: %w", repo, digest, registry.ErrNotFound)
 	}
 	if err != nil {
 		return r.StatBlob(ctx, repo, digest)
 	}
-	defer file.Close()
+	file.Close()
+	return size, nil
+}
+
+// openFile opens the file of a blob in the embedded registry, and returns its size. The caller closes the file.
+func (r *Registry) openFile(repo, digest string) (_ *os.File, size int64, _ error) {
+	file, err := r.Embedded.OpenBlob(r.Store.Name(repo), digest)
+	if err != nil {
+		return nil, 0, err
+	}
 
 	info, err := file.Stat()
 	if err != nil || !info.Mode().IsRegular() {
-		return r.StatBlob(ctx, repo, digest)
+		file.Close()
+		return nil, 0, fmt.Errorf("%s can't be read as a file", file.Name())
 	}
-	return info.Size(), nil
+	return file, info.Size(), nil
 }
 
-// openFile opens a range of a blob in the embedded registry. A negative length means the rest of the blob.
-func (r *Registry) openFile(ctx context.Context, repo, digest string, off, length int64) (_ io.ReadCloser, ok bool) {
-	file, err := r.Embedded.OpenBlob(r.Store.Name(repo), digest)
+// openRange opens a range of a blob in the embedded registry. A negative length means the rest of the blob.
+func (r *Registry) openRange(ctx context.Context, repo, digest string, off, length int64) (_ io.ReadCloser, ok bool) {
+	file, size, err := r.openFile(repo, digest)
 	if err != nil {
-		return nil, false
-	}
-	info, err := file.Stat()
-	if err != nil {
-		file.Close()
 		return nil, false
 	}
 
-	rest := info.Size() - off
+	rest := size - off
 	if length < 0 {
 		length = rest
 	}
