@@ -26,8 +26,8 @@ func (d *Disk) MovesBlobs() bool {
 // registry.EmbeddedConfig.MoveBlob.
 func (d *Disk) MoveBlob(digest, path string) error {
 	err := d.Spool.MoveTo(digest, path)
-	mayPass := errors.Is(err, store.ErrNotFound) || errors.Is(err, fs.ErrNotExist) || files.IsDiskError(err)
-	if err != nil && !mayPass {
+	isTemporary := errors.Is(err, store.ErrNotFound) || errors.Is(err, fs.ErrNotExist) || files.IsDiskError(err)
+	if err != nil && !isTemporary {
 		// Only a real attempt shows some obstacles, such as the border of a directory with a quota. Later claims
 		// must reserve the space for a copy.
 		d.moveRefused.Store(true)

@@ -89,7 +89,7 @@ type Disk struct {
 	mu     sync.Mutex              // guards blobs, claims and lastClaims
 	blobs  map[string]*claimedBlob // by digest
 	claims map[*Claim]bool
-	// lastClaims has the last claim of each exempt blob in the spool, by digest: see unfinished.go.
+	// lastClaims has the last claim of each blob that is to move into the registry, by digest: see unfinished.go.
 	lastClaims map[string]lastClaim
 	// claimed is the sum of the unwritten bytes of all claimed blobs. It is atomic because the spool reads it while
 	// it holds its own lock.
@@ -158,8 +158,8 @@ func (d *Disk) shortfall(bytes int64) int64 {
 		spare = room - claimed - bytes - unwritten
 	}
 
-	// Wake Run if little space is left. The claimed bytes also pass through the spool, where they can take the
-	// same amount of space again.
+	// Wake Run if little space is left. Claimed blobs that are copied from the spool can take the same amount of
+	// space again there.
 	if spare >= 0 && spare < max(reserve, claimed+bytes) {
 		d.LowSpace.Set()
 	}
