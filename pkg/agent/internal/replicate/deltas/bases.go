@@ -144,11 +144,10 @@ func (s *Site) locate(l *layer) (found bool) {
 		return true
 	}
 
-	repos, _ := local.Store.BlobRepositories(l.Digest)
-	for _, repo := range repos {
-		// repo is a name in the registry, but l needs a name in the catalog. So the two must be the same.
-		isCatalogName := repo != registry.HeldRepository && local.Store.Name(repo) == repo
-		if isCatalogName && repo != l.Repository {
+	names, _ := local.Store.BlobRepositories(l.Digest)
+	for _, name := range names {
+		repo, ok := local.CatalogName(name)
+		if ok && repo != registry.HeldRepository && repo != l.Repository {
 			l.Repository = repo
 			l.Root = ""
 			return true

@@ -51,7 +51,12 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 			Logger: state.Logger,
 		}
 		content := &source.Local{
-			Registry: reg, Checks: local.NewChecks(), Store: state.Store, ManifestLimiter: source.NewManifestLimiter(), Logger: state.Logger,
+			Registry:        reg,
+			Checks:          local.NewChecks(),
+			Store:           state.Store,
+			CatalogName:     func(name string) (string, bool) { return name, true },
+			ManifestLimiter: source.NewManifestLimiter(),
+			Logger:          state.Logger,
 		}
 		node := state.Found(t)
 		neighbors := &source.Neighbors{Config: state.Config, Node: node}
@@ -114,6 +119,23 @@ func (s *site) wantOffer(req *transferv1.OfferDeltaRequest, want error) *transfe
 		s.t.Fatalf("Offer = %v, %v; want the error %v", offer, err, want)
 	}
 	return offer
+}
+
+// The image of a base is gone, but a repository that has another name in the registry still has the layer.
+func TestLocate_RenamedRepository(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		base := layerOf(transfer.Request{
+			Repository: "gone",
+			Root:       registry.DigestOf([]byte("image")),
+			Digest:     registry.DigestOf([]byte("layer")),
+		})
+		s.must(s.Content.Local.Store.AddBlobs("local/web", base.Digest))
+		s.Content.Local.CatalogName = func(name string) (string, bool) { return "app/web", name == "local/web" }
+
+		if found := s.locate(&base); !found || base.Repository != "app/web" {
+			t.Errorf("locate = %v, and the repository is %q", found, base.Repository)
+		}
+	})
 }
 
 func TestOffer_MakesDeltaOnceAndOnDemand(t *testing.T) {
