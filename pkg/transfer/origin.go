@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
@@ -31,7 +30,9 @@ func (s *Server) findOrigin(
 ) (*origin, error) {
 	// Suspect means that the caller has got corrupt content for this digest from this site.
 	if req.GetSuspect() {
-		s.verifySuspect(ctx, req)
+		if err := s.awaitVerification(ctx, req, out); err != nil {
+			return nil, err
+		}
 	}
 
 	if found, err := s.fromSpool(req); found != nil || err != nil {
@@ -131,73 +132,6 @@ func (s *Server) fromOtherSites(
 // caller must get ErrNotFound, to learn that this member lacks the blob, too.
 func (s *Server) isSearchAtHeadquarters(fl *flight) bool {
 	return fl.arrivedBytes.Load() == 0 && s.isAtHeadquarters()
-}
-
-const (
-	// verifyEvery is the shortest time between two verifications of the same suspected blob.
-	verifyEvery = time.Minute
-	// verifyPauseFactor lengthens that time for a large blob, to this many times as long as its verification took.
-	verifyPauseFactor = 50
-	// maxVerified bounds the number of digests in Server.nextVerify.
-	maxVerified = 1024
-)
-
-// blobVerifier is an optional interface of Local.
-type blobVerifier interface {
-	// VerifyBlob reads a whole blob, and removes it if it does not match its digest.
-	VerifyBlob(ctx context.Context, repository, digest string, size int64) error
-}
-
-// verifySuspect reads a blob in the spool or the registry again, after a receiver has found it to be corrupt. A blob
-// that is damaged on this disk is dropped, and then fetched again. The receiver suspects each range of the blob, so
-// verifySuspect does nothing while the blob is being verified, or was a short time ago.
-func (s *Server) verifySuspect(ctx context.Context, req *transferv1.FetchRequest) {
-	digest := req.GetDigest()
-	done, isDue := s.beginVerify(digest)
-	if !isDue {
-		return
-	}
-	defer done()
-
-	err := s.cfg.Spool.Verify(ctx, digest)
-	verifier, canVerify := s.cfg.Local.(blobVerifier)
-	if canVerify && err != nil {
-		// The spool has no intact copy, so the registry may have sent the bytes, or may have the same file.
-		registryErr := verifier.VerifyBlob(ctx, req.GetPurpose().GetRepository(), digest, req.GetSize())
-		s.logVerifyError(digest, registryErr)
-	}
-	s.logVerifyError(digest, err)
-}
-
-// logVerifyError logs the error of a verification, unless it only means that there was nothing to verify.
-func (s *Server) logVerifyError(digest string, err error) {
-	isAbsent := errors.Is(err, ErrNotFound) || errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete)
-	if err != nil && !isAbsent {
-		s.log.Warn("verifying suspected content", "digest", digest, "error", err)
-	}
-}
-
-// beginVerify reports whether a blob may be verified now. If so, the caller must call done afterwards.
-func (s *Server) beginVerify(digest string) (done func(), isDue bool) {
-	// A running verification keeps others away for longer than it can take.
-	const whileRunning = 24 * time.Hour
-
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	began := time.Now()
-	if began.Before(s.nextVerify[digest]) {
-		return nil, false
-	}
-	if len(s.nextVerify) >= maxVerified {
-		clear(s.nextVerify)
-	}
-	s.nextVerify[digest] = began.Add(whileRunning)
-
-	return func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.nextVerify[digest] = began.Add(max(verifyEvery, verifyPauseFactor*time.Since(began)))
-	}, true
 }
 
 // fromSpool returns an origin that reads the blob from the spool. It returns nil and no error if the spool

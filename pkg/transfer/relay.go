@@ -246,8 +246,8 @@ func (in *relayInput) countRelayed(off int64, n int) {
 func (s *Server) passOn(ctx context.Context, req *transferv1.FetchRequest, out *sender) (*origin, error) {
 	// Report to the receiver that this site is waiting. The relay may wait for a budget, and it detects a
 	// silent source itself.
-	out.waitsForLimit.Store(true)
-	defer out.waitsForLimit.Store(false)
+	out.isHeldBack.Store(true)
+	defer out.isHeldBack.Store(false)
 	r, err := s.cfg.PassOn(ctx, req)
 	if err != nil {
 		return nil, err

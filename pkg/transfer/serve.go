@@ -109,9 +109,9 @@ const (
 	nextWaiting = DefaultStall / 3
 )
 
-// reportWaiting sends the receiver a message from time to time while this site is still fetching the blob or
-// is waiting for a limit. It does so only if the request allows such messages. It continues until stop is
-// called. The caller must send nothing on the stream meanwhile.
+// reportWaiting sends the receiver a message from time to time while this site is still fetching the blob, or
+// holds the request back for a limit or a verification. It does so only if the request allows such messages. It
+// continues until stop is called. The caller must send nothing on the stream meanwhile.
 func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest, out *sender) (stop func()) {
 	if !req.GetReportWaiting() {
 		return func() {}
@@ -123,7 +123,7 @@ func (s *Server) reportWaiting(ctx context.Context, req *transferv1.FetchRequest
 		pause := firstWaiting
 		for wait.For(ctx, pause) == nil {
 			pause = nextWaiting
-			if out.waitsForLimit.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
+			if out.isHeldBack.Load() || s.isArriving(req.GetCaller(), req.GetDigest()) {
 				// If this fails, sending the next piece fails with the same error.
 				_ = out.sendMsg(&transferv1.FetchResponse{Waiting: true})
 			}
@@ -143,7 +143,7 @@ type sender struct {
 	rank   Rank
 
 	callerIsBelow bool        // the caller belongs to a group below this one
-	waitsForLimit atomic.Bool // the request is being held back, which reportWaiting reports to the receiver
+	isHeldBack    atomic.Bool // the request is being held back, which reportWaiting reports to the receiver
 
 	timer *time.Timer   // runs while a message is being sent, and closes stuck
 	stuck chan struct{} // closed when the peer did not accept a message in time
@@ -155,8 +155,8 @@ func (s *sender) waitForTurn(ctx context.Context, off, size int64) error {
 	if s.callerIsBelow {
 		s.server.lastSent.Store(time.Now().UnixNano())
 	}
-	s.waitsForLimit.Store(true)
-	defer s.waitsForLimit.Store(false)
+	s.isHeldBack.Store(true)
+	defer s.isHeldBack.Store(false)
 
 	if s.server.isAbove(s.req.GetCaller()) {
 		err := s.server.upward.spend(ctx, turnRequest{

@@ -127,8 +127,8 @@ type Server struct {
 	// that after it has cancelled a request, to count the bytes that were lost on the way.
 	answeredUpTo lru.Cache[requestID, int64]
 
-	mu         sync.Mutex
-	nextVerify map[string]time.Time // when suspected content may be verified again, by digest
+	mu            sync.Mutex
+	verifications map[string]*verification // of suspected blobs, by digest
 }
 
 var _ transferv1.TransferServiceServer = (*Server)(nil)
@@ -160,12 +160,12 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	answered := lru.New[requestID, int64](maxAnswered)
 	return &Server{
-		cfg:          cfg,
-		log:          cfg.Logger,
-		metrics:      metrics,
-		link:         scheduler{configuredLimit: limit{cfg.Upload}},
-		nextVerify:   make(map[string]time.Time),
-		answeredUpTo: answered,
+		cfg:           cfg,
+		log:           cfg.Logger,
+		metrics:       metrics,
+		link:          scheduler{configuredLimit: limit{cfg.Upload}},
+		verifications: make(map[string]*verification),
+		answeredUpTo:  answered,
 	}, nil
 }
 

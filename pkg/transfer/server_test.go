@@ -485,3 +485,43 @@ func TestServer_SuspectedContentIsVerified(t *testing.T) {
 		}
 	})
 }
+
+// slowVerifier is a registry that needs ten minutes to find a damaged blob, and then has an intact one.
+type slowVerifier struct {
+	localRegistry
+	intact blob
+}
+
+func (v *slowVerifier) VerifyBlob(ctx context.Context, _, _ string, _ int64) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(10 * time.Minute):
+		v.put(v.intact)
+		return nil
+	}
+}
+
+func TestServer_LongVerificationOutlivesRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFabric(t)
+		b := newBlob(41, piece)
+		damaged := b
+		damaged.data = bytes.Clone(b.data)
+		damaged.data[0] ^= 1
+
+		registry := &slowVerifier{intact: b}
+		registry.put(damaged)
+		newSite(f, "hq", "hq-a", nil, func(_ *transfer.FetcherConfig, sc *transfer.ServerConfig) { sc.Local = registry })
+		s := newSite(f, "hq/gd", "gd-a", upstream("hq-a"))
+		if err := s.fetch(t.Context(), b); !errors.Is(err, transfer.ErrBadSource) {
+			t.Fatal(err)
+		}
+
+		// The receiver gives up its first request after some minutes. It must not get the damaged blob again.
+		time.Sleep(time.Minute) // until the source may be asked again
+		if err := s.fetch(t.Context(), b); err != nil {
+			t.Fatal(err)
+		}
+	})
+}

@@ -128,7 +128,7 @@ func (s *Server) delayStopForOlder(ctx context.Context, out *sender, err error) 
 	}
 
 	// Report the wait to the agent, so that it does not treat the stream as stalled.
-	out.waitsForLimit.Store(true)
+	out.isHeldBack.Store(true)
 	stopReporting := s.reportWaiting(ctx, out.req, out)
 	defer stopReporting()
 	_ = wait.For(ctx, 2*nextWaiting)
