@@ -80,5 +80,11 @@ func (f *fileRange) Read(p []byte) (int, error) {
 	if f.ctx.Err() != nil {
 		return 0, context.Cause(f.ctx)
 	}
-	return f.content.Read(p)
+
+	n, err := f.content.Read(p)
+	if err != nil && err != io.EOF {
+		// A registry breaks off its response at a bad sector, and registry.MayBeDamage knows that error.
+		err = fmt.Errorf("%w: %w", io.ErrUnexpectedEOF, err)
+	}
+	return n, err
 }
