@@ -8,7 +8,7 @@ import "fmt"
 //
 // A blob stays exempt when its claim ends, so that a later attempt can continue it. The spool never evicts it, and the
 // caller must remove it if nobody needs it any more. The exemption is not stored: Open makes all unfinished blobs exempt,
-// and those that are larger than the spool.
+// and those that are larger than the spool. The caller ends the exemption of those that nobody claims again.
 
 // Exempt makes a blob exempt that is already in the spool. A blob that Config.Claimed reports is exempt from the start.
 func (sp *Spool) Exempt(digest string) {
@@ -27,6 +27,27 @@ func (sp *Spool) Exempt(digest string) {
 func (sp *Spool) exemptLocked(e *entry) {
 	sp.used -= e.countedBytes()
 	e.exempt.Store(true)
+}
+
+// EndExemption lets an exempt blob count towards the limit again, if it fits. It reports whether the blob now counts.
+func (sp *Spool) EndExemption(digest string) (isCounted bool) {
+	k, err := parseDigest(digest)
+	if err != nil {
+		return false
+	}
+
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	e := sp.entries[k]
+	if e == nil || e.moved {
+		return false
+	}
+
+	if e.exempt.Load() && sp.used+e.size <= sp.limit {
+		e.exempt.Store(false)
+		sp.used += e.size
+	}
+	return !e.exempt.Load()
 }
 
 // IsExempt reports whether a blob is exempt, or would be if its ingest began now.

@@ -17,6 +17,9 @@ import (
 //   - More than half of the disk's reserve is in use.
 //
 // So two images that don't fit together do not remove each other's progress whenever the link breaks.
+//
+// After a restart, all unfinished blobs are exempt, also a delta or a layer for a pull on demand. Those that no delivery
+// claims again become ordinary blobs of the spool.
 
 const (
 	// abandonedAfter is the time without a write after which a blob is old. The embedded registry keeps unfinished
@@ -107,6 +110,9 @@ func (d *Disk) unfinishedFor(c *Claim) (expendable []exemptBlob, revocable int64
 			unneeded = append(unneeded, b)
 		case hasLowerPriority, b.isOld():
 			lastResort = append(lastResort, b)
+		case c.Rank == nil && c.Missing[b.Digest] > 0:
+			// An import brings the whole blob.
+			lastResort = append(lastResort, b)
 		case b.last.wasRefused:
 			// Otherwise two unfinished images could each keep the space that the other lacks.
 			lastResort = append(lastResort, b)
@@ -136,10 +142,22 @@ func (d *Disk) removeUnlessInUse(b exemptBlob) (removed bool) {
 	return d.Spool.Remove(b.Digest, nil /* cause */) == nil
 }
 
+// returnToSpool ends the exemption of a blob that no claim has asked for, and reports whether it did.
+func (d *Disk) returnToSpool(digest string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, wasClaimed := d.lastClaims[digest]
+	return !wasClaimed && d.Spool.EndExemption(digest)
+}
+
 // removeAbandoned removes the unfinished blobs that nobody will continue. If the disk is so full that the agent's
 // databases are in danger, it removes all of them.
 func (d *Disk) removeAbandoned() {
 	for _, b := range d.exemptBlobs() {
+		if !d.isNeeded(b) && d.returnToSpool(b.Digest) {
+			continue
+		}
+
 		isInTheWay := d.DataRoom() < int64(d.Config.Limits.Spool)
 		mayGo := b.isOld() || isInTheWay
 		isAbandoned := mayGo && !d.isNeeded(b)

@@ -45,6 +45,7 @@ func (emptyRegistry) Reclaimable(
 type smallDisk struct {
 	*Disk
 	t        *testing.T
+	store    *store.Store
 	pieces   int64
 	unneeded map[string]bool
 }
@@ -74,13 +75,18 @@ func newSmallDisk(t *testing.T, pieces int64) *smallDisk {
 		LowSpace: wait.NewNotifier(),
 	}
 
-	s, err := store.Open(store.Config{Dir: cfg.DataDir, NoSync: true, Claimed: d.IsClaimedToMove, Admit: d.AdmitToSpool})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = s.Close() })
-	d.Spool = s.Spool()
+	d.openStore()
+	t.Cleanup(func() { _ = d.store.Close() })
 	return d
+}
+
+func (d *smallDisk) openStore() {
+	s, err := store.Open(store.Config{Dir: d.Config.DataDir, NoSync: true, Claimed: d.IsClaimedToMove, Admit: d.AdmitToSpool})
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	d.store = s
+	d.Spool = s.Spool()
 }
 
 // layer is a blob, and the priority of its image.
@@ -224,5 +230,45 @@ func TestRemoveAbandoned(t *testing.T) {
 		if d.has(needed) {
 			t.Error("a layer stays in the reserve")
 		}
+	})
+}
+
+// A delta or a layer for a pull on demand has no claim. It must outlast a restart and a long outage.
+func TestRemoveAbandoned_SparesOrdinaryBlobAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newSmallDisk(t, 20)
+		l := newLayer(1, 4, push)
+		in, err := d.Spool.Ingest(l.digest, 4*piece)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = in.WriteAt(l.content[:2*piece], 0)
+		if err := errors.Join(err, in.Close(), d.store.Close()); err != nil {
+			t.Fatal(err)
+		}
+
+		d.openStore()
+		time.Sleep(abandonedAfter + time.Minute)
+		d.removeAbandoned()
+
+		status, err := d.Spool.Stat(l.digest)
+		used, _ := d.Spool.Usage()
+		if err != nil || status.Exempt || status.Received != 2*piece || used != 4*piece {
+			t.Errorf("the blob has the status %+v, and %d bytes of the spool are used: %v", status, used, err)
+		}
+	})
+}
+
+func TestUnfinished_GivesWayToItsImport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newSmallDisk(t, 14)
+		l := newLayer(1, 12, push)
+		d.requireFits(l, 6)
+
+		release, err := d.Claim(t.Context(), &Claim{Missing: map[string]int64{l.digest: 12 * piece}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		release()
 	})
 }
