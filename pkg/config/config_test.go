@@ -231,7 +231,7 @@ func TestDoubts(t *testing.T) {
 		{"http://127.0.0.1:5000", "http://127.0.0.1:5000\n  username: u\n  passwordFile: p", ""},
 		{"http://127.0.0.1:5000", "https://registry.example\n  username: u\n  passwordFile: p", ""},
 		{"http://127.0.0.1:5000", "http://registry.example\n  username: u\n  passwordFile: p", "registry.url is http://registry.example, so the registry's password is sent unencrypted; use https"},
-		{"spool: 2GiB", "spool: 32MiB", "limits.spool is 32 MiB, so most layers are transferred in small parts, which is slower; set it to at least 256 MiB, or better, to more than the largest layer"},
+		{"spool: 2GiB", "spool: 32MiB", "limits.spool is 32 MiB, so most layers that must fit into it are transferred in small parts, which is slower; set it to at least 256 MiB, or better, to more than the largest layer"},
 	} {
 		c, err := config.Parse("f.yaml", []byte(strings.Replace(province, tt.old, tt.new, 1)), none)
 		if err != nil {

@@ -42,7 +42,8 @@ func (c *Config) Warnings() []Warning {
 
 	if c.Limits.Spool < minRecommendedSpool {
 		out = append(out, Warning{
-			Problem: fmt.Sprintf("limits.spool is %s, so most layers are transferred in small parts, which is slower",
+			Problem: fmt.Sprintf("limits.spool is %s, so most layers that must fit into it are transferred in small parts, "+
+				"which is slower",
 				humanize.IBytes(uint64(c.Limits.Spool))),
 			Fix: "set it to at least " + humanize.IBytes(uint64(minRecommendedSpool)) +
 				", or better, to more than the largest layer",
