@@ -37,6 +37,8 @@ type verification struct {
 
 func (v *verification) isRunning() bool { return v.next.IsZero() }
 
+func (v *verification) mayRepeatAt(now time.Time) bool { return !v.isRunning() && !now.Before(v.next) }
+
 // awaitVerification waits until the blob of a request is verified. It returns at once if that was done a short time ago.
 func (s *Server) awaitVerification(ctx context.Context, req *transferv1.FetchRequest, out *sender) error {
 	out.isHeldBack.Store(true)
@@ -58,7 +60,7 @@ func (s *Server) verifyIfDue(ctx context.Context, req *transferv1.FetchRequest) 
 
 	began := time.Now()
 	last := s.verifications[req.GetDigest()]
-	if last != nil && (last.isRunning() || began.Before(last.next)) {
+	if last != nil && !last.mayRepeatAt(began) {
 		return last
 	}
 	if len(s.verifications) >= maxVerified {
