@@ -129,7 +129,8 @@ func extrapolate(
 		return Estimate{}, err
 	}
 
-	baseSample, targetSample := baseHead, targetHead
+	baseSample := baseHead
+	targetSample := targetHead
 	usedBlobBytes := len(targetHead)
 	isPacked := m.id == methodPacked
 	if !isPacked {
