@@ -1,5 +1,5 @@
-// Package env provides the environment of an agent: its network, its disks, its time of day and its
-// randomness.
+// Package env provides the environment of an agent: its network, its disks, the programs that it runs, its time
+// of day and its randomness.
 //
 // The agent and its libraries reach the network only through an Env. Production uses Real. Tests pass an Env
 // whose network is in memory, so that whole agents run in the virtual time of testing/synctest.
@@ -21,8 +21,8 @@ import (
 )
 
 // Env provides an agent with the resources of its machine. All fields must be safe for concurrent use, and
-// must not change once the Env is in use. Only Proxy, DiskFault, MachineTime, Clock, WrapRegistry and Applied
-// may be nil. The methods of a nil Env use the real environment.
+// must not change once the Env is in use. Only Proxy, DiskFault, Programs, MachineTime, Clock, WrapRegistry and
+// Applied may be nil. The methods of a nil Env use the real environment.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -37,6 +37,9 @@ type Env struct {
 	// with a label such as "meta.ref.put" or "raft.append". If it returns an error, the operation is skipped
 	// and fails with that error.
 	DiskFault func(op string) error
+
+	// Programs runs other programs. If it is nil, they run as processes of this machine.
+	Programs Programs
 
 	// MachineTime replaces the clock of the machine. If it is nil, time.Now is used.
 	MachineTime func() time.Time

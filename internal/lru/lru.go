@@ -21,6 +21,8 @@ type Cache[K comparable, V any] interface {
 	RemoveOldest() (K, V, bool)
 	// Purge removes all entries.
 	Purge()
+	// Keys returns all keys, the least recently used first.
+	Keys() []K
 	// Values returns all values, the least recently used first.
 	Values() []V
 	Len() int
