@@ -94,4 +94,5 @@
 //   - If an earlier wave stops a rollout, that wave is the one that has failed: see edit.closeWaves.
 //   - The reason of a failed check names the member that has asked: see gateReason.
 //   - A group that is away does not finish its own soak: see advancer.keepUpWhileAway.
+//   - A policy can require that verifiers admit an image: see admission.go.
 package feature

@@ -110,4 +110,6 @@ const (
 	SuspendedPurges = 12
 	// ConfirmedSoaks keeps a group that is away from finishing its own soak.
 	ConfirmedSoaks = 12
+	// Verifiers lets a policy require verifiers, and headquarters store their admissions.
+	Verifiers = 12
 )

@@ -125,6 +125,7 @@ var Methods = map[string]Method{
 	adminService + "Unpublish":        {Agents: Members, Verb: Publish},
 	adminService + "Purge":            {Agents: Members, Verb: Publish},
 	adminService + "Undo":             {Agents: Members, Verb: Publish},
+	adminService + "Admit":            {Agents: Members, Verb: Administer},
 	adminService + "SettleConflict":   {Agents: Members, Verb: Publish},
 	adminService + "AllowDeletions":   {Agents: Members | Above, Verb: Publish, VerbOf: allowDeletionsVerb},
 	adminService + "RestoreDeletions": {Agents: Members, Verb: Publish},

@@ -223,6 +223,8 @@ type state struct {
 	released []*catalogv1.Released
 	// policies are in the order in which they are tried.
 	policies []*catalogv1.Policy
+	// admissions are the images that verifiers have admitted, sorted by digest and verifier.
+	admissions sorted.Set[*catalogv1.Admission]
 	// plans are sorted by name.
 	plans []*catalogv1.StoredPlan
 
@@ -274,6 +276,7 @@ func New() *Machine {
 			deletions:  newDeletionSet(),
 			frozenTags: newFrozenTags(),
 			episodes:   newEpisodes(),
+			admissions: newAdmissions(),
 
 			rollouts: sorted.New(lessRollout),
 		},
@@ -397,6 +400,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.noteEpisodes(k.NoteEpisodes)
 	case *catalogv1.Change_SetReporterToken:
 		err = m.setReporterToken(k.SetReporterToken)
+	case *catalogv1.Change_Admit:
+		err = m.admit(k.Admit)
 	case *catalogv1.Change_NoteCluster:
 		err = m.noteCluster(k.NoteCluster)
 	case *catalogv1.Change_AddFreezeException:
@@ -460,6 +465,7 @@ func (m *Machine) Snapshot() *Snapshot {
 		s.deletions = m.deletions.Copy()
 		s.frozenTags = m.frozenTags.Copy()
 		s.episodes = m.episodes.Copy()
+		s.admissions = m.admissions.Copy()
 
 		s.rollouts = m.rollouts.Copy()
 		m.snap = s

@@ -79,6 +79,7 @@ func (s *Snapshot) Portable() *Snapshot {
 	portable.groupLevel = feature.FirstRelease
 	portable.episodes = newEpisodes()
 	portable.clusters = nil
+	portable.admissions = newAdmissions()
 
 	// A restore must not bring back a token that was deleted.
 	portable.reporterTokens = nil

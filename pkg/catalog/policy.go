@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/verifier"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -45,6 +46,10 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	hasPlan := func(p *catalogv1.Policy) bool { return p.Plan != "" }
 	if m.level < feature.PolicyPlans && slices.ContainsFunc(list, hasPlan) {
 		return refuse(ErrInvalid, "plan in a policy: upgrade all members of headquarters first")
+	}
+	hasVerifiers := func(p *catalogv1.Policy) bool { return len(p.Require) > 0 }
+	if m.level < feature.Verifiers && slices.ContainsFunc(list, hasVerifiers) {
+		return refuse(ErrInvalid, "require in a policy: upgrade all members of headquarters first")
 	}
 
 	if samePolicies(list, m.policies) {
@@ -114,6 +119,9 @@ func validatePolicy(policy *catalogv1.Policy) *Refusal {
 			name, quote(policy.Approval), DeliveryStaged)
 	}
 
+	if err := verifier.CheckNames(policy.Require); err != nil {
+		return refuse(ErrInvalid, "policy %s: require: %v", name, err)
+	}
 	if err := validateText(policy.Name, policy.Plan); err != nil {
 		return err
 	}

@@ -130,7 +130,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	}
 
 	if resolvesConflict {
-		e.lostDigests = publish.Settles // The rejected images go into the record's history.
+		// The rejected images go into the record's history.
+		e.lostDigests = m.admittedAmong(ref.Repository, publish.Settles)
 	}
 	changed := e.commit(ref)
 	for _, c := range resolvedConflicts {
@@ -139,7 +140,8 @@ func (m *Machine) publish(publish *catalogv1.Publish, actor string) ([]Ref, *Ref
 	return changed, nil
 }
 
-// checkPublishedImage refuses an image that ref must not get: a purged one, or another than the one that ref pins.
+// checkPublishedImage refuses an image that ref must not get: a purged one, another than the one that ref pins, or
+// one that a verifier has not admitted.
 func (m *Machine) checkPublishedImage(ref Ref, publish *catalogv1.Publish) *Refusal {
 	// A new push to a registry may bring a purged image back, but a person's request may not.
 	isFromPerson := publish.Origin == ""
@@ -148,7 +150,11 @@ func (m *Machine) checkPublishedImage(ref Ref, publish *catalogv1.Publish) *Refu
 			return err
 		}
 	}
-	return m.checkPinTarget(ref, publish.Target.Digest)
+
+	if err := m.checkPinTarget(ref, publish.Target.Digest); err != nil {
+		return err
+	}
+	return m.refuseWithoutVerdict(ref, publish.Target.Digest, m.verifiersToPublish(publish))
 }
 
 // applyPublish applies the image and the urgency of a publish to its record. onlyBecameUrgent is true if the

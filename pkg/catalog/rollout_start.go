@@ -93,6 +93,9 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	if err := e.machine.refuseUnapproved(start.Rollout); err != nil {
 		return err
 	}
+	if err := e.machine.refuseUnadmitted(start.Rollout); err != nil {
+		return err
+	}
 	if err := e.takeOver(start, actor); err != nil {
 		return err
 	}

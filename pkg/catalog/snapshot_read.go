@@ -201,6 +201,8 @@ func (m *Machine) restoreItem(item *catalogv1.SnapshotItem, first bool) error {
 		m.setFrozenTag(k.FrozenTag)
 	case *catalogv1.SnapshotItem_Episode:
 		m.episodes.Set(k.Episode)
+	case *catalogv1.SnapshotItem_Admission:
+		m.admissions.Set(k.Admission)
 	case *catalogv1.SnapshotItem_ReporterToken:
 		m.reporterTokens = append(m.reporterTokens, k.ReporterToken)
 	case *catalogv1.SnapshotItem_Cluster:

@@ -144,6 +144,9 @@ func (s *Snapshot) forEachItem(put func(*catalogv1.SnapshotItem)) {
 	for _, c := range s.clusters {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Cluster{Cluster: c}})
 	}
+	for _, a := range s.admissions.Items() {
+		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Admission{Admission: a}})
+	}
 	for _, e := range s.Episodes() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Episode{Episode: e}})
 	}

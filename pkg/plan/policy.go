@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/verifier"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -121,7 +122,7 @@ func (v value) policy() *catalogv1.Policy {
 		return nil
 	}
 	p := &catalogv1.Policy{Name: name}
-	o, ok := spec.object("repositories", "delivery", "maxFreeze", "rolledBack", "approval", "plan")
+	o, ok := spec.object("repositories", "delivery", "maxFreeze", "rolledBack", "approval", "plan", "require")
 	if !ok {
 		return nil
 	}
@@ -150,6 +151,11 @@ func (v value) policy() *catalogv1.Policy {
 
 	if d, found := o.get("plan"); found {
 		p.Plan = d.name()
+	}
+	if d, found := o.get("require"); found {
+		for _, item := range d.texts(verifier.MaxRequired, "write the names of verifiers, such as [signed]") {
+			p.Require = append(p.Require, item.name())
+		}
 	}
 	if d, found := o.get("maxFreeze"); found {
 		if maxFreeze := d.duration(time.Minute, MaxTime); maxFreeze > 0 {

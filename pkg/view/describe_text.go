@@ -498,6 +498,8 @@ func (d *RecordDetails) digestText() string {
 // policyText names the policy of the described ref, or explains why none is displayed.
 func (d Describe) policyText() string {
 	switch {
+	case d.Policy != nil && len(d.Policy.Require) > 0:
+		return d.Policy.Name + ": " + d.Policy.Delivery + ", requires " + strings.Join(d.Policy.Require, ", ")
 	case d.Policy != nil:
 		return d.Policy.Name + ": " + d.Policy.Delivery
 	case !d.Headquarters:

@@ -30,6 +30,8 @@ type Policy struct {
 	Approval string `json:"approval,omitempty"`
 	// Plan is the name of the plan for promotions that don't name a plan.
 	Plan string `json:"plan,omitempty"`
+	// Require names the verifiers that must admit an image before it leaves headquarters.
+	Require []string `json:"require,omitempty"`
 }
 
 // PoliciesOf converts a list of policies to its document.
@@ -44,6 +46,7 @@ func PoliciesOf(list []*catalogv1.Policy) Policies {
 			RolledBack:       p.GetRolledBack(),
 			Approval:         p.GetApproval(),
 			Plan:             p.GetPlan(),
+			Require:          p.GetRequire(),
 		})
 	}
 	return doc
@@ -60,6 +63,7 @@ var optionalPolicyColumns = []policyColumn{
 	{"ROLLED BACK", func(p Policy) string { return p.RolledBack }},
 	{"APPROVAL", func(p Policy) string { return p.Approval }},
 	{"PLAN", func(p Policy) string { return p.Plan }},
+	{"REQUIRE", func(p Policy) string { return strings.Join(p.Require, ", ") }},
 }
 
 // usedOptionalColumns returns the optional columns for which at least one of the policies has a value.

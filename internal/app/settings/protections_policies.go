@@ -195,6 +195,10 @@ func policyLosses(oldPolicy, newPolicy *catalogv1.Policy) (lost []string) {
 		lost = append(lost, "no longer waits for a promotion; the next push goes live")
 	}
 
+	for _, name := range missingFrom(oldPolicy.GetRequire(), newPolicy.GetRequire()) {
+		lost = append(lost, "no longer requires the verifier "+name+"; the pushes that it has refused are published")
+	}
+
 	if oldPolicy.GetPlan() != "" && newPolicy.GetPlan() == "" {
 		lost = append(lost, "no longer has the plan "+oldPolicy.GetPlan()+"; a promotion without --plan reaches all groups at once")
 	}

@@ -23,7 +23,7 @@ var (
 	shutLink  = doc("Budget", "fill", "{groups: [hq/a], link: [{rate: 0}]}")
 	wavePlan  = doc("Plan", "p", "{waves: ["+canaryWave+restWave+"]}")
 	protected = payPolicy + shutLink + wavePlan +
-		doc("Policy", "lab", "{repositories: ['lab/**'], delivery: staged, rolledBack: refuse, maxFreeze: 36h}") +
+		doc("Policy", "lab", "{repositories: ['lab/**'], delivery: staged, rolledBack: refuse, require: [signed, scanned], maxFreeze: 36h}") +
 		doc("Budget", "slow", "{selector: {matchLabels: {link: slow}}, link: [{rate: 1Mbps}]}") +
 		doc("Group", "a", "{groups: ['hq/a'], labels: {ring: first}}") +
 		doc("Group", "b", "{groups: [hq/b], subscribe: {keep: 0}}") +
@@ -50,6 +50,8 @@ func TestRemovedProtections(t *testing.T) {
 		{"pay/**", "{pay,bank}/**", ""},
 		{"staged, rolledBack", "cascade, rolledBack", "lab/** no longer waits for a promotion"},
 		{"rolledBack: refuse,", "", "lab/** no longer refuses"},
+		{"signed, scanned", "scanned", "lab/** no longer requires the verifier signed"},
+		{"signed, scanned", "scanned, signed, licensed", ""},
 		{"36h", "1h", "lab/** no longer waits for a freeze that lasts more than 1h"},
 		{", maxFreeze: 36h", "", "lab/** no longer passes a freeze after 36h"},
 

@@ -31,7 +31,7 @@ var (
 	everything = doc("Budget", "123", `{selector: {matchLabels: {tier: 'no'}}, timezone: Asia/Shanghai, urgentExceeds: true,
   link: [{days: [Sat-Mon, Wed], from: "22:00", to: "6:30", rate: 1234567891bps}, {days: Sun, rate: 0}, {from: "0:00", to: "0:00", rate: 2.3Mbit/s}],
   children: [{days: Mon-Fri, rate: unlimited}]}`) +
-		doc("Policy", "p", "{repositories: ['prod/**'], delivery: staged, approval: required, rolledBack: refuse, maxFreeze: 36h10m}") +
+		doc("Policy", "p", "{repositories: ['prod/**'], delivery: staged, require: [signed], approval: required, rolledBack: refuse, maxFreeze: 36h10m}") +
 		doc("Group", "sz", "{groups: [hq/gd/sz], displayName: '<b>深圳', subscribe: {exclude: [], keep: 0, tags: {}}}") +
 		doc("Group", "cities", `{groups: ['hq/*/*'], labels: {tier: 'no', empty: ''}, drift: {deleted: accept}, subscribe: {keep: 3,
   repositories: ['shop/**'], tags: {exclude: ['*-debug'], rules: [{repositories: [shop/web], include: ['>=1.2']}]}}}`) +

@@ -196,6 +196,7 @@ func policySpec(p *catalogv1.Policy) any {
 	return struct {
 		Repositories []string `yaml:"repositories,flow"`
 		Delivery     string   `yaml:"delivery"`
+		Require      []string `yaml:"require,flow,omitempty"`
 		Plan         string   `yaml:"plan,omitempty"`
 		Approval     string   `yaml:"approval,omitempty"`
 		RolledBack   string   `yaml:"rolledBack,omitempty"`
@@ -203,6 +204,7 @@ func policySpec(p *catalogv1.Policy) any {
 	}{
 		Repositories: p.GetRepositories(),
 		Delivery:     p.GetDelivery(),
+		Require:      p.GetRequire(),
 		Plan:         p.GetPlan(),
 		Approval:     p.GetApproval(),
 		RolledBack:   p.GetRolledBack(),

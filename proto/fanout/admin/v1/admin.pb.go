@@ -628,7 +628,10 @@ type PublishRequest struct {
 	// subjects changes the meaning of look: the call then asks what is attached to these manifests in the ref's
 	// repository. The first manifest is the ref's image. The answer is in the fields referrers, signature_tags and
 	// subjects of the response. An older agent ignores this field, and answers without subjects.
-	Subjects      []string `protobuf:"bytes,45,rep,name=subjects,proto3" json:"subjects,omitempty"`
+	Subjects []string `protobuf:"bytes,45,rep,name=subjects,proto3" json:"subjects,omitempty"`
+	// verify changes the meaning of look: the call then runs verifiers on an image in the ref's repository, and stores
+	// their admissions. It fails unless all of them admit the image, with NOT_FOUND if the registry lacks the image.
+	Verify        *Verification `protobuf:"bytes,50,opt,name=verify,proto3" json:"verify,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -750,6 +753,13 @@ func (x *PublishRequest) GetResumed() bool {
 func (x *PublishRequest) GetSubjects() []string {
 	if x != nil {
 		return x.Subjects
+	}
+	return nil
+}
+
+func (x *PublishRequest) GetVerify() *Verification {
+	if x != nil {
+		return x.Verify
 	}
 	return nil
 }
@@ -5922,6 +5932,153 @@ func (x *UndoRequest) GetRef() string {
 	return ""
 }
 
+// AdmitRequest names the image that an admin admits.
+type AdmitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ref has the form REPOSITORY:TAG@DIGEST or REPOSITORY@DIGEST.
+	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// reason is why the image needs no verdict. It is required, and the log of calls keeps it.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdmitRequest) Reset() {
+	*x = AdmitRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdmitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdmitRequest) ProtoMessage() {}
+
+func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
+func (*AdmitRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *AdmitRequest) GetRef() string {
+	if x != nil {
+		return x.Ref
+	}
+	return ""
+}
+
+func (x *AdmitRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+// AdmitResponse is empty.
+type AdmitResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdmitResponse) Reset() {
+	*x = AdmitResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdmitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdmitResponse) ProtoMessage() {}
+
+func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
+func (*AdmitResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+}
+
+// Verification names an image, and the verifiers that must admit it.
+type Verification struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is the digest of the image.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// verifiers are the names of the verifiers, in the order in which they run.
+	Verifiers     []string `protobuf:"bytes,2,rep,name=verifiers,proto3" json:"verifiers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Verification) Reset() {
+	*x = Verification{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Verification) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Verification) ProtoMessage() {}
+
+func (x *Verification) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Verification.ProtoReflect.Descriptor instead.
+func (*Verification) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *Verification) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Verification) GetVerifiers() []string {
+	if x != nil {
+		return x.Verifiers
+	}
+	return nil
+}
+
 // UndoResponse describes the restored ref.
 type UndoResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5941,7 +6098,7 @@ type UndoResponse struct {
 
 func (x *UndoResponse) Reset() {
 	*x = UndoResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5953,7 +6110,7 @@ func (x *UndoResponse) String() string {
 func (*UndoResponse) ProtoMessage() {}
 
 func (x *UndoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5966,7 +6123,7 @@ func (x *UndoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoResponse.ProtoReflect.Descriptor instead.
 func (*UndoResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UndoResponse) GetRef() string {
@@ -6013,7 +6170,7 @@ type ConflictsRequest struct {
 
 func (x *ConflictsRequest) Reset() {
 	*x = ConflictsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6025,7 +6182,7 @@ func (x *ConflictsRequest) String() string {
 func (*ConflictsRequest) ProtoMessage() {}
 
 func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6038,7 +6195,7 @@ func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsRequest.ProtoReflect.Descriptor instead.
 func (*ConflictsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 // ConflictsResponse lists unresolved conflicts.
@@ -6054,7 +6211,7 @@ type ConflictsResponse struct {
 
 func (x *ConflictsResponse) Reset() {
 	*x = ConflictsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6066,7 +6223,7 @@ func (x *ConflictsResponse) String() string {
 func (*ConflictsResponse) ProtoMessage() {}
 
 func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6079,7 +6236,7 @@ func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsResponse.ProtoReflect.Descriptor instead.
 func (*ConflictsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ConflictsResponse) GetConflicts() []*ConflictInfo {
@@ -6117,7 +6274,7 @@ type ConflictInfo struct {
 
 func (x *ConflictInfo) Reset() {
 	*x = ConflictInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6129,7 +6286,7 @@ func (x *ConflictInfo) String() string {
 func (*ConflictInfo) ProtoMessage() {}
 
 func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6142,7 +6299,7 @@ func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictInfo.ProtoReflect.Descriptor instead.
 func (*ConflictInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ConflictInfo) GetRef() string {
@@ -6212,7 +6369,7 @@ type ConflictSide struct {
 
 func (x *ConflictSide) Reset() {
 	*x = ConflictSide{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6224,7 +6381,7 @@ func (x *ConflictSide) String() string {
 func (*ConflictSide) ProtoMessage() {}
 
 func (x *ConflictSide) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6237,7 +6394,7 @@ func (x *ConflictSide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictSide.ProtoReflect.Descriptor instead.
 func (*ConflictSide) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ConflictSide) GetDigest() string {
@@ -6302,7 +6459,7 @@ type SettleConflictRequest struct {
 
 func (x *SettleConflictRequest) Reset() {
 	*x = SettleConflictRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6314,7 +6471,7 @@ func (x *SettleConflictRequest) String() string {
 func (*SettleConflictRequest) ProtoMessage() {}
 
 func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6327,7 +6484,7 @@ func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictRequest.ProtoReflect.Descriptor instead.
 func (*SettleConflictRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SettleConflictRequest) GetRef() string {
@@ -6363,7 +6520,7 @@ type SettleConflictResponse struct {
 
 func (x *SettleConflictResponse) Reset() {
 	*x = SettleConflictResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6375,7 +6532,7 @@ func (x *SettleConflictResponse) String() string {
 func (*SettleConflictResponse) ProtoMessage() {}
 
 func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6388,7 +6545,7 @@ func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictResponse.ProtoReflect.Descriptor instead.
 func (*SettleConflictResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SettleConflictResponse) GetRef() string {
@@ -6444,7 +6601,7 @@ type DeletionsRequest struct {
 
 func (x *DeletionsRequest) Reset() {
 	*x = DeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6456,7 +6613,7 @@ func (x *DeletionsRequest) String() string {
 func (*DeletionsRequest) ProtoMessage() {}
 
 func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6626,7 @@ func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsRequest.ProtoReflect.Descriptor instead.
 func (*DeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeletionsRequest) GetLimit() uint32 {
@@ -6511,7 +6668,7 @@ type DeletionsResponse struct {
 
 func (x *DeletionsResponse) Reset() {
 	*x = DeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6523,7 +6680,7 @@ func (x *DeletionsResponse) String() string {
 func (*DeletionsResponse) ProtoMessage() {}
 
 func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6536,7 +6693,7 @@ func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsResponse.ProtoReflect.Descriptor instead.
 func (*DeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeletionsResponse) GetDeletions() []*DeletionInfo {
@@ -6582,7 +6739,7 @@ type WaitingSubscription struct {
 
 func (x *WaitingSubscription) Reset() {
 	*x = WaitingSubscription{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6594,7 +6751,7 @@ func (x *WaitingSubscription) String() string {
 func (*WaitingSubscription) ProtoMessage() {}
 
 func (x *WaitingSubscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6607,7 +6764,7 @@ func (x *WaitingSubscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingSubscription.ProtoReflect.Descriptor instead.
 func (*WaitingSubscription) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WaitingSubscription) GetGroup() string {
@@ -6654,7 +6811,7 @@ type DeletionInfo struct {
 
 func (x *DeletionInfo) Reset() {
 	*x = DeletionInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6666,7 +6823,7 @@ func (x *DeletionInfo) String() string {
 func (*DeletionInfo) ProtoMessage() {}
 
 func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6679,7 +6836,7 @@ func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionInfo.ProtoReflect.Descriptor instead.
 func (*DeletionInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeletionInfo) GetRef() string {
@@ -6743,7 +6900,7 @@ type AllowDeletionsRequest struct {
 
 func (x *AllowDeletionsRequest) Reset() {
 	*x = AllowDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6755,7 +6912,7 @@ func (x *AllowDeletionsRequest) String() string {
 func (*AllowDeletionsRequest) ProtoMessage() {}
 
 func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6768,7 +6925,7 @@ func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *AllowDeletionsRequest) GetRefs() []string {
@@ -6815,7 +6972,7 @@ type AllowDeletionsResponse struct {
 
 func (x *AllowDeletionsResponse) Reset() {
 	*x = AllowDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6827,7 +6984,7 @@ func (x *AllowDeletionsResponse) String() string {
 func (*AllowDeletionsResponse) ProtoMessage() {}
 
 func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6840,7 +6997,7 @@ func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AllowDeletionsResponse) GetSettled() uint32 {
@@ -6877,7 +7034,7 @@ type RestoreDeletionsRequest struct {
 
 func (x *RestoreDeletionsRequest) Reset() {
 	*x = RestoreDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6889,7 +7046,7 @@ func (x *RestoreDeletionsRequest) String() string {
 func (*RestoreDeletionsRequest) ProtoMessage() {}
 
 func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6902,7 +7059,7 @@ func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RestoreDeletionsRequest) GetRefs() []string {
@@ -6930,7 +7087,7 @@ type RestoreDeletionsResponse struct {
 
 func (x *RestoreDeletionsResponse) Reset() {
 	*x = RestoreDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6942,7 +7099,7 @@ func (x *RestoreDeletionsResponse) String() string {
 func (*RestoreDeletionsResponse) ProtoMessage() {}
 
 func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6955,7 +7112,7 @@ func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RestoreDeletionsResponse) GetSettled() uint32 {
@@ -6983,7 +7140,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6995,7 +7152,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7008,7 +7165,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AddMemberRequest) GetSite() string {
@@ -7054,7 +7211,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7066,7 +7223,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7079,7 +7236,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AddMemberResponse) GetMember() *MemberInfo {
@@ -7114,7 +7271,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7126,7 +7283,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7139,7 +7296,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RemoveMemberRequest) GetSite() string {
@@ -7160,7 +7317,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7172,7 +7329,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7185,7 +7342,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RemoveMemberResponse) GetWarnings() []string {
@@ -7208,7 +7365,7 @@ type ForgetGroupRequest struct {
 
 func (x *ForgetGroupRequest) Reset() {
 	*x = ForgetGroupRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7220,7 +7377,7 @@ func (x *ForgetGroupRequest) String() string {
 func (*ForgetGroupRequest) ProtoMessage() {}
 
 func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7233,7 +7390,7 @@ func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ForgetGroupRequest) GetGroup() string {
@@ -7267,7 +7424,7 @@ type ForgetGroupResponse struct {
 
 func (x *ForgetGroupResponse) Reset() {
 	*x = ForgetGroupResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7279,7 +7436,7 @@ func (x *ForgetGroupResponse) String() string {
 func (*ForgetGroupResponse) ProtoMessage() {}
 
 func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7292,7 +7449,7 @@ func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupResponse.ProtoReflect.Descriptor instead.
 func (*ForgetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ForgetGroupResponse) GetGroups() []string {
@@ -7334,7 +7491,7 @@ type LeadRequest struct {
 
 func (x *LeadRequest) Reset() {
 	*x = LeadRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7346,7 +7503,7 @@ func (x *LeadRequest) String() string {
 func (*LeadRequest) ProtoMessage() {}
 
 func (x *LeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7359,7 +7516,7 @@ func (x *LeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadRequest.ProtoReflect.Descriptor instead.
 func (*LeadRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LeadRequest) GetSite() string {
@@ -7380,7 +7537,7 @@ type LeadResponse struct {
 
 func (x *LeadResponse) Reset() {
 	*x = LeadResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7392,7 +7549,7 @@ func (x *LeadResponse) String() string {
 func (*LeadResponse) ProtoMessage() {}
 
 func (x *LeadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7405,7 +7562,7 @@ func (x *LeadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadResponse.ProtoReflect.Descriptor instead.
 func (*LeadResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LeadResponse) GetSite() string {
@@ -7424,7 +7581,7 @@ type SaveCatalogRequest struct {
 
 func (x *SaveCatalogRequest) Reset() {
 	*x = SaveCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7436,7 +7593,7 @@ func (x *SaveCatalogRequest) String() string {
 func (*SaveCatalogRequest) ProtoMessage() {}
 
 func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7449,7 +7606,7 @@ func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogRequest.ProtoReflect.Descriptor instead.
 func (*SaveCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 // SaveCatalogResponse is one part of the snapshot.
@@ -7463,7 +7620,7 @@ type SaveCatalogResponse struct {
 
 func (x *SaveCatalogResponse) Reset() {
 	*x = SaveCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7475,7 +7632,7 @@ func (x *SaveCatalogResponse) String() string {
 func (*SaveCatalogResponse) ProtoMessage() {}
 
 func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7488,7 +7645,7 @@ func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogResponse.ProtoReflect.Descriptor instead.
 func (*SaveCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SaveCatalogResponse) GetData() []byte {
@@ -7509,7 +7666,7 @@ type RestoreCatalogRequest struct {
 
 func (x *RestoreCatalogRequest) Reset() {
 	*x = RestoreCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7521,7 +7678,7 @@ func (x *RestoreCatalogRequest) String() string {
 func (*RestoreCatalogRequest) ProtoMessage() {}
 
 func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7534,7 +7691,7 @@ func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogRequest.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RestoreCatalogRequest) GetData() []byte {
@@ -7563,7 +7720,7 @@ type RestoreCatalogResponse struct {
 
 func (x *RestoreCatalogResponse) Reset() {
 	*x = RestoreCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7575,7 +7732,7 @@ func (x *RestoreCatalogResponse) String() string {
 func (*RestoreCatalogResponse) ProtoMessage() {}
 
 func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7588,7 +7745,7 @@ func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogResponse.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RestoreCatalogResponse) GetEpoch() string {
@@ -7639,7 +7796,7 @@ type AcceptEpochRequest struct {
 
 func (x *AcceptEpochRequest) Reset() {
 	*x = AcceptEpochRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7651,7 +7808,7 @@ func (x *AcceptEpochRequest) String() string {
 func (*AcceptEpochRequest) ProtoMessage() {}
 
 func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7664,7 +7821,7 @@ func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochRequest.ProtoReflect.Descriptor instead.
 func (*AcceptEpochRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *AcceptEpochRequest) GetEpoch() string {
@@ -7699,7 +7856,7 @@ type AcceptEpochResponse struct {
 
 func (x *AcceptEpochResponse) Reset() {
 	*x = AcceptEpochResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7711,7 +7868,7 @@ func (x *AcceptEpochResponse) String() string {
 func (*AcceptEpochResponse) ProtoMessage() {}
 
 func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7724,7 +7881,7 @@ func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochResponse.ProtoReflect.Descriptor instead.
 func (*AcceptEpochResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AcceptEpochResponse) GetEpoch() string {
@@ -7768,7 +7925,7 @@ type ViewRequest struct {
 
 func (x *ViewRequest) Reset() {
 	*x = ViewRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7780,7 +7937,7 @@ func (x *ViewRequest) String() string {
 func (*ViewRequest) ProtoMessage() {}
 
 func (x *ViewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7793,7 +7950,7 @@ func (x *ViewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRequest.ProtoReflect.Descriptor instead.
 func (*ViewRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ViewRequest) GetSite() string {
@@ -7833,7 +7990,7 @@ type ViewResponse struct {
 
 func (x *ViewResponse) Reset() {
 	*x = ViewResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7845,7 +8002,7 @@ func (x *ViewResponse) String() string {
 func (*ViewResponse) ProtoMessage() {}
 
 func (x *ViewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7858,7 +8015,7 @@ func (x *ViewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewResponse.ProtoReflect.Descriptor instead.
 func (*ViewResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ViewResponse) GetSite() string {
@@ -7931,7 +8088,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7943,7 +8100,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7956,7 +8113,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *VerifyRequest) GetSite() string {
@@ -8023,7 +8180,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8035,7 +8192,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8048,7 +8205,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *VerifyResponse) GetSite() string {
@@ -8157,7 +8314,7 @@ type VerifyProgress struct {
 
 func (x *VerifyProgress) Reset() {
 	*x = VerifyProgress{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8169,7 +8326,7 @@ func (x *VerifyProgress) String() string {
 func (*VerifyProgress) ProtoMessage() {}
 
 func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8182,7 +8339,7 @@ func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyProgress.ProtoReflect.Descriptor instead.
 func (*VerifyProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *VerifyProgress) GetRefs() uint64 {
@@ -8232,7 +8389,7 @@ type VerifiedRef struct {
 
 func (x *VerifiedRef) Reset() {
 	*x = VerifiedRef{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8244,7 +8401,7 @@ func (x *VerifiedRef) String() string {
 func (*VerifiedRef) ProtoMessage() {}
 
 func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8257,7 +8414,7 @@ func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifiedRef.ProtoReflect.Descriptor instead.
 func (*VerifiedRef) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *VerifiedRef) GetRef() string {
@@ -8319,7 +8476,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8331,7 +8488,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8344,7 +8501,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Difference) GetRef() string {
@@ -8435,7 +8592,7 @@ type VerifyDone struct {
 
 func (x *VerifyDone) Reset() {
 	*x = VerifyDone{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8447,7 +8604,7 @@ func (x *VerifyDone) String() string {
 func (*VerifyDone) ProtoMessage() {}
 
 func (x *VerifyDone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8460,7 +8617,7 @@ func (x *VerifyDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyDone.ProtoReflect.Descriptor instead.
 func (*VerifyDone) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *VerifyDone) GetState() string {
@@ -8560,7 +8717,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8572,7 +8729,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8585,7 +8742,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DoctorRequest) GetHere() bool {
@@ -8623,7 +8780,7 @@ type DoctorResponse struct {
 
 func (x *DoctorResponse) Reset() {
 	*x = DoctorResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8635,7 +8792,7 @@ func (x *DoctorResponse) String() string {
 func (*DoctorResponse) ProtoMessage() {}
 
 func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8648,7 +8805,7 @@ func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorResponse.ProtoReflect.Descriptor instead.
 func (*DoctorResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DoctorResponse) GetSite() string {
@@ -8700,7 +8857,7 @@ type ExamineRequest struct {
 
 func (x *ExamineRequest) Reset() {
 	*x = ExamineRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8712,7 +8869,7 @@ func (x *ExamineRequest) String() string {
 func (*ExamineRequest) ProtoMessage() {}
 
 func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8725,7 +8882,7 @@ func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineRequest.ProtoReflect.Descriptor instead.
 func (*ExamineRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ExamineRequest) GetSite() string {
@@ -8753,7 +8910,7 @@ type ExamineResponse struct {
 
 func (x *ExamineResponse) Reset() {
 	*x = ExamineResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8765,7 +8922,7 @@ func (x *ExamineResponse) String() string {
 func (*ExamineResponse) ProtoMessage() {}
 
 func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8778,7 +8935,7 @@ func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineResponse.ProtoReflect.Descriptor instead.
 func (*ExamineResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExamineResponse) GetSites() []*DoctorResponse {
@@ -8801,7 +8958,7 @@ type BugReportRequest struct {
 
 func (x *BugReportRequest) Reset() {
 	*x = BugReportRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8813,7 +8970,7 @@ func (x *BugReportRequest) String() string {
 func (*BugReportRequest) ProtoMessage() {}
 
 func (x *BugReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8826,7 +8983,7 @@ func (x *BugReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BugReportRequest.ProtoReflect.Descriptor instead.
 func (*BugReportRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BugReportRequest) GetSite() string {
@@ -8856,7 +9013,7 @@ type BugReportResponse struct {
 
 func (x *BugReportResponse) Reset() {
 	*x = BugReportResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8868,7 +9025,7 @@ func (x *BugReportResponse) String() string {
 func (*BugReportResponse) ProtoMessage() {}
 
 func (x *BugReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8881,7 +9038,7 @@ func (x *BugReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BugReportResponse.ProtoReflect.Descriptor instead.
 func (*BugReportResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BugReportResponse) GetSite() string {
@@ -8918,7 +9075,7 @@ type Essential struct {
 
 func (x *Essential) Reset() {
 	*x = Essential{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8930,7 +9087,7 @@ func (x *Essential) String() string {
 func (*Essential) ProtoMessage() {}
 
 func (x *Essential) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8943,7 +9100,7 @@ func (x *Essential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Essential.ProtoReflect.Descriptor instead.
 func (*Essential) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Essential) GetName() string {
@@ -9000,7 +9157,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9012,7 +9169,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9025,7 +9182,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Check) GetName() string {
@@ -9119,7 +9276,7 @@ type StartRolloutRequest struct {
 
 func (x *StartRolloutRequest) Reset() {
 	*x = StartRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9131,7 +9288,7 @@ func (x *StartRolloutRequest) String() string {
 func (*StartRolloutRequest) ProtoMessage() {}
 
 func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9144,7 +9301,7 @@ func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutRequest.ProtoReflect.Descriptor instead.
 func (*StartRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *StartRolloutRequest) GetRefs() []string {
@@ -9291,7 +9448,7 @@ type StartRolloutResponse struct {
 
 func (x *StartRolloutResponse) Reset() {
 	*x = StartRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9303,7 +9460,7 @@ func (x *StartRolloutResponse) String() string {
 func (*StartRolloutResponse) ProtoMessage() {}
 
 func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9316,7 +9473,7 @@ func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutResponse.ProtoReflect.Descriptor instead.
 func (*StartRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StartRolloutResponse) GetRollout() *v11.Rollout {
@@ -9387,7 +9544,7 @@ type SupersededRollout struct {
 
 func (x *SupersededRollout) Reset() {
 	*x = SupersededRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9399,7 +9556,7 @@ func (x *SupersededRollout) String() string {
 func (*SupersededRollout) ProtoMessage() {}
 
 func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9412,7 +9569,7 @@ func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SupersededRollout.ProtoReflect.Descriptor instead.
 func (*SupersededRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SupersededRollout) GetId() string {
@@ -9468,7 +9625,7 @@ type ImageVersion struct {
 
 func (x *ImageVersion) Reset() {
 	*x = ImageVersion{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9480,7 +9637,7 @@ func (x *ImageVersion) String() string {
 func (*ImageVersion) ProtoMessage() {}
 
 func (x *ImageVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9493,7 +9650,7 @@ func (x *ImageVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageVersion.ProtoReflect.Descriptor instead.
 func (*ImageVersion) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ImageVersion) GetDigest() string {
@@ -9539,7 +9696,7 @@ type VersionChange struct {
 
 func (x *VersionChange) Reset() {
 	*x = VersionChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9551,7 +9708,7 @@ func (x *VersionChange) String() string {
 func (*VersionChange) ProtoMessage() {}
 
 func (x *VersionChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9564,7 +9721,7 @@ func (x *VersionChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange.ProtoReflect.Descriptor instead.
 func (*VersionChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *VersionChange) GetRef() string {
@@ -9611,7 +9768,7 @@ type RolledBack struct {
 
 func (x *RolledBack) Reset() {
 	*x = RolledBack{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9623,7 +9780,7 @@ func (x *RolledBack) String() string {
 func (*RolledBack) ProtoMessage() {}
 
 func (x *RolledBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9636,7 +9793,7 @@ func (x *RolledBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBack.ProtoReflect.Descriptor instead.
 func (*RolledBack) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *RolledBack) GetRef() string {
@@ -9720,7 +9877,7 @@ type PreflightSite struct {
 
 func (x *PreflightSite) Reset() {
 	*x = PreflightSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9732,7 +9889,7 @@ func (x *PreflightSite) String() string {
 func (*PreflightSite) ProtoMessage() {}
 
 func (x *PreflightSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9745,7 +9902,7 @@ func (x *PreflightSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightSite.ProtoReflect.Descriptor instead.
 func (*PreflightSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *PreflightSite) GetSite() string {
@@ -9833,7 +9990,7 @@ type RegistryAuthorityRequest struct {
 
 func (x *RegistryAuthorityRequest) Reset() {
 	*x = RegistryAuthorityRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9845,7 +10002,7 @@ func (x *RegistryAuthorityRequest) String() string {
 func (*RegistryAuthorityRequest) ProtoMessage() {}
 
 func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9858,7 +10015,7 @@ func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RegistryAuthorityRequest) GetSite() string {
@@ -9896,7 +10053,7 @@ type RegistryAuthorityResponse struct {
 
 func (x *RegistryAuthorityResponse) Reset() {
 	*x = RegistryAuthorityResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9908,7 +10065,7 @@ func (x *RegistryAuthorityResponse) String() string {
 func (*RegistryAuthorityResponse) ProtoMessage() {}
 
 func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9921,7 +10078,7 @@ func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
@@ -9951,7 +10108,7 @@ type NodeLogins struct {
 
 func (x *NodeLogins) Reset() {
 	*x = NodeLogins{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9963,7 +10120,7 @@ func (x *NodeLogins) String() string {
 func (*NodeLogins) ProtoMessage() {}
 
 func (x *NodeLogins) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9976,7 +10133,7 @@ func (x *NodeLogins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLogins.ProtoReflect.Descriptor instead.
 func (*NodeLogins) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *NodeLogins) GetClosedProjects() []string {
@@ -10006,7 +10163,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10018,7 +10175,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10031,7 +10188,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -10069,7 +10226,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10081,7 +10238,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10094,7 +10251,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Need) GetRepository() string {
@@ -10154,7 +10311,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10166,7 +10323,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10179,7 +10336,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -10245,7 +10402,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10257,7 +10414,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10270,7 +10427,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -10336,7 +10493,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10348,7 +10505,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10361,7 +10518,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -10430,7 +10587,7 @@ type RegionalRollout struct {
 
 func (x *RegionalRollout) Reset() {
 	*x = RegionalRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10442,7 +10599,7 @@ func (x *RegionalRollout) String() string {
 func (*RegionalRollout) ProtoMessage() {}
 
 func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10455,7 +10612,7 @@ func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout.ProtoReflect.Descriptor instead.
 func (*RegionalRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RegionalRollout) GetId() string {
@@ -10494,7 +10651,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10506,7 +10663,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10519,7 +10676,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -10563,7 +10720,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10575,7 +10732,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10588,7 +10745,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -10639,7 +10796,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10651,7 +10808,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10664,7 +10821,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -10690,7 +10847,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10702,7 +10859,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10715,7 +10872,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -10729,7 +10886,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10741,7 +10898,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10754,7 +10911,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -10781,7 +10938,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10793,7 +10950,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10806,7 +10963,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -10845,7 +11002,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10857,7 +11014,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10870,7 +11027,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -10903,7 +11060,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10915,7 +11072,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10928,7 +11085,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -10942,7 +11099,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10954,7 +11111,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10967,7 +11124,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -10993,7 +11150,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11005,7 +11162,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11018,7 +11175,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -11059,7 +11216,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11071,7 +11228,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11084,7 +11241,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -11124,7 +11281,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11136,7 +11293,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11149,7 +11306,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 // AccessResponse describes who may do what.
@@ -11166,7 +11323,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11178,7 +11335,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11191,7 +11348,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -11223,7 +11380,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11235,7 +11392,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11248,7 +11405,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -11286,7 +11443,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11298,7 +11455,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11311,7 +11468,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -11343,7 +11500,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11355,7 +11512,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11368,7 +11525,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -11409,7 +11566,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11421,7 +11578,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11434,7 +11591,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -11495,7 +11652,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11507,7 +11664,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11520,7 +11677,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -11613,7 +11770,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11625,7 +11782,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11638,7 +11795,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -11693,7 +11850,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11705,7 +11862,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11718,7 +11875,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -11766,7 +11923,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11778,7 +11935,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11791,7 +11948,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -11835,7 +11992,7 @@ type PullAccountsRequest struct {
 
 func (x *PullAccountsRequest) Reset() {
 	*x = PullAccountsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11847,7 +12004,7 @@ func (x *PullAccountsRequest) String() string {
 func (*PullAccountsRequest) ProtoMessage() {}
 
 func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11860,7 +12017,7 @@ func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsRequest.ProtoReflect.Descriptor instead.
 func (*PullAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *PullAccountsRequest) GetAccount() string {
@@ -11901,7 +12058,7 @@ type PullAccountsResponse struct {
 
 func (x *PullAccountsResponse) Reset() {
 	*x = PullAccountsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11913,7 +12070,7 @@ func (x *PullAccountsResponse) String() string {
 func (*PullAccountsResponse) ProtoMessage() {}
 
 func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11926,7 +12083,7 @@ func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsResponse.ProtoReflect.Descriptor instead.
 func (*PullAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *PullAccountsResponse) GetAccounts() []*v11.PullAccount {
@@ -11999,7 +12156,7 @@ type ChangePullAccountRequest struct {
 
 func (x *ChangePullAccountRequest) Reset() {
 	*x = ChangePullAccountRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12011,7 +12168,7 @@ func (x *ChangePullAccountRequest) String() string {
 func (*ChangePullAccountRequest) ProtoMessage() {}
 
 func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12024,7 +12181,7 @@ func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountRequest.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *ChangePullAccountRequest) GetName() string {
@@ -12075,7 +12232,7 @@ type ChangePullAccountResponse struct {
 
 func (x *ChangePullAccountResponse) Reset() {
 	*x = ChangePullAccountResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12087,7 +12244,7 @@ func (x *ChangePullAccountResponse) String() string {
 func (*ChangePullAccountResponse) ProtoMessage() {}
 
 func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12100,7 +12257,7 @@ func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountResponse.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ChangePullAccountResponse) GetAccount() *v11.PullAccount {
@@ -12130,7 +12287,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12142,7 +12299,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12155,7 +12312,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -12187,7 +12344,7 @@ type CredentialsRequest struct {
 
 func (x *CredentialsRequest) Reset() {
 	*x = CredentialsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12199,7 +12356,7 @@ func (x *CredentialsRequest) String() string {
 func (*CredentialsRequest) ProtoMessage() {}
 
 func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12212,7 +12369,7 @@ func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsRequest.ProtoReflect.Descriptor instead.
 func (*CredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *CredentialsRequest) GetUser() string {
@@ -12260,7 +12417,7 @@ type CredentialsResponse struct {
 
 func (x *CredentialsResponse) Reset() {
 	*x = CredentialsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12272,7 +12429,7 @@ func (x *CredentialsResponse) String() string {
 func (*CredentialsResponse) ProtoMessage() {}
 
 func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12285,7 +12442,7 @@ func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CredentialsResponse) GetPasswords() []*CredentialsResponse_Password {
@@ -12354,7 +12511,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12366,7 +12523,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12379,7 +12536,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -12419,7 +12576,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12431,7 +12588,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12444,7 +12601,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -12477,7 +12634,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12489,7 +12646,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12502,7 +12659,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -12592,7 +12749,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12604,7 +12761,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12617,7 +12774,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -12660,7 +12817,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12672,7 +12829,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12685,7 +12842,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -12710,7 +12867,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12722,7 +12879,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12735,7 +12892,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -12774,7 +12931,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12786,7 +12943,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12799,7 +12956,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -12832,7 +12989,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12844,7 +13001,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12857,7 +13014,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 // BudgetsRequest has no fields.
@@ -12869,7 +13026,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12881,7 +13038,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12894,7 +13051,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 // BudgetsResponse lists the budgets.
@@ -12908,7 +13065,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12920,7 +13077,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12933,7 +13090,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -12976,7 +13133,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12988,7 +13145,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13001,7 +13158,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -13096,7 +13253,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13108,7 +13265,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13121,7 +13278,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -13166,7 +13323,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13178,7 +13335,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13191,7 +13348,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -13259,7 +13416,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13271,7 +13428,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13284,7 +13441,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -13348,7 +13505,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13360,7 +13517,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13373,7 +13530,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -13424,7 +13581,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13436,7 +13593,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13449,7 +13606,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -13488,7 +13645,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13500,7 +13657,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13513,7 +13670,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -13567,7 +13724,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13579,7 +13736,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13592,7 +13749,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -13606,7 +13763,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13618,7 +13775,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13631,7 +13788,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -13652,7 +13809,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13664,7 +13821,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13677,7 +13834,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -13698,7 +13855,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13710,7 +13867,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13723,7 +13880,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -13751,7 +13908,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13763,7 +13920,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13776,7 +13933,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -13822,7 +13979,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13834,7 +13991,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13847,7 +14004,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -13886,7 +14043,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13898,7 +14055,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13911,7 +14068,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13948,7 +14105,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13960,7 +14117,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13973,7 +14130,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -14003,7 +14160,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14015,7 +14172,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14028,7 +14185,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -14061,7 +14218,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14073,7 +14230,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14086,7 +14243,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -14125,7 +14282,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14137,7 +14294,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14150,7 +14307,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -14218,7 +14375,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14230,7 +14387,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14243,7 +14400,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *Link) GetGroup() string {
@@ -14389,7 +14546,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14401,7 +14558,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14414,7 +14571,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -14484,7 +14641,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14496,7 +14653,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14509,7 +14666,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -14555,7 +14712,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14567,7 +14724,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14580,7 +14737,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -14613,7 +14770,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14625,7 +14782,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14638,7 +14795,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 // CheckStandbyResponse is empty if nothing prevents the standby from becoming headquarters.
@@ -14654,7 +14811,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14666,7 +14823,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14679,7 +14836,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -14709,7 +14866,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14721,7 +14878,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14734,7 +14891,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -14764,7 +14921,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14776,7 +14933,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14789,7 +14946,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -14826,7 +14983,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14838,7 +14995,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14851,7 +15008,7 @@ func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange_Now.ProtoReflect.Descriptor instead.
 func (*VersionChange_Now) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105, 0}
 }
 
 func (x *VersionChange_Now) GetWaves() []string {
@@ -14904,7 +15061,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14916,7 +15073,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14929,7 +15086,7 @@ func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout_Ref.ProtoReflect.Descriptor instead.
 func (*RegionalRollout_Ref) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116, 0}
 }
 
 func (x *RegionalRollout_Ref) GetRef() string {
@@ -14968,7 +15125,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14980,7 +15137,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14993,7 +15150,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -15032,7 +15189,7 @@ type CredentialsResponse_Password struct {
 
 func (x *CredentialsResponse_Password) Reset() {
 	*x = CredentialsResponse_Password{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15044,7 +15201,7 @@ func (x *CredentialsResponse_Password) String() string {
 func (*CredentialsResponse_Password) ProtoMessage() {}
 
 func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15057,7 +15214,7 @@ func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Password.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Password) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144, 0}
 }
 
 func (x *CredentialsResponse_Password) GetSite() string {
@@ -15094,7 +15251,7 @@ type CredentialsResponse_Reporter struct {
 
 func (x *CredentialsResponse_Reporter) Reset() {
 	*x = CredentialsResponse_Reporter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15106,7 +15263,7 @@ func (x *CredentialsResponse_Reporter) String() string {
 func (*CredentialsResponse_Reporter) ProtoMessage() {}
 
 func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15119,7 +15276,7 @@ func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Reporter.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Reporter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141, 1}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144, 1}
 }
 
 func (x *CredentialsResponse_Reporter) GetGroup() string {
@@ -15178,7 +15335,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vbytes_saved\x18\t \x01(\x03R\n" +
 	"bytesSaved\x121\n" +
 	"\arefusal\x18\n" +
-	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\x91\x03\n" +
+	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\xc8\x03\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -15192,7 +15349,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04goal\x18* \x01(\v2\x19.fanout.admin.v1.WaitGoalR\x04goal\x12\x1a\n" +
 	"\bfailover\x18+ \x01(\bR\bfailover\x12\x18\n" +
 	"\aresumed\x18, \x01(\bR\aresumed\x12\x1a\n" +
-	"\bsubjects\x18- \x03(\tR\bsubjects\"\x9b\x01\n" +
+	"\bsubjects\x18- \x03(\tR\bsubjects\x125\n" +
+	"\x06verify\x182 \x01(\v2\x1d.fanout.admin.v1.VerificationR\x06verify\"\x9b\x01\n" +
 	"\bWaitGoal\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x1b\n" +
 	"\tmin_sites\x18\x02 \x01(\rR\bminSites\x12\x1f\n" +
@@ -15677,7 +15835,14 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vshared_with\x18\x06 \x03(\tR\n" +
 	"sharedWith\"\x1f\n" +
 	"\vUndoRequest\x12\x10\n" +
-	"\x03ref\x18\x01 \x01(\tR\x03ref\"\xac\x01\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\"8\n" +
+	"\fAdmitRequest\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x0f\n" +
+	"\rAdmitResponse\"D\n" +
+	"\fVerification\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
+	"\tverifiers\x18\x02 \x03(\tR\tverifiers\"\xac\x01\n" +
 	"\fUndoResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -16341,7 +16506,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05fresh\x18\xa0\x01 \x01(\bR\x05fresh\"j\n" +
 	"\x15FinishRestoreResponse\x126\n" +
 	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\x12\x19\n" +
-	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xcc-\n" +
+	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\x94.\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -16366,7 +16531,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aVersion\x12\x1f.fanout.admin.v1.VersionRequest\x1a .fanout.admin.v1.VersionResponse\x12R\n" +
 	"\tUnpublish\x12!.fanout.admin.v1.UnpublishRequest\x1a\".fanout.admin.v1.UnpublishResponse\x12F\n" +
 	"\x05Purge\x12\x1d.fanout.admin.v1.PurgeRequest\x1a\x1e.fanout.admin.v1.PurgeResponse\x12C\n" +
-	"\x04Undo\x12\x1c.fanout.admin.v1.UndoRequest\x1a\x1d.fanout.admin.v1.UndoResponse\x12R\n" +
+	"\x04Undo\x12\x1c.fanout.admin.v1.UndoRequest\x1a\x1d.fanout.admin.v1.UndoResponse\x12F\n" +
+	"\x05Admit\x12\x1d.fanout.admin.v1.AdmitRequest\x1a\x1e.fanout.admin.v1.AdmitResponse\x12R\n" +
 	"\tConflicts\x12!.fanout.admin.v1.ConflictsRequest\x1a\".fanout.admin.v1.ConflictsResponse\x12a\n" +
 	"\x0eSettleConflict\x12&.fanout.admin.v1.SettleConflictRequest\x1a'.fanout.admin.v1.SettleConflictResponse\x12R\n" +
 	"\tDeletions\x12!.fanout.admin.v1.DeletionsRequest\x1a\".fanout.admin.v1.DeletionsResponse\x12a\n" +
@@ -16426,7 +16592,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 190)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 193)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),         // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),        // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -16481,568 +16647,574 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*PurgeRequest)(nil),                 // 50: fanout.admin.v1.PurgeRequest
 	(*PurgeResponse)(nil),                // 51: fanout.admin.v1.PurgeResponse
 	(*UndoRequest)(nil),                  // 52: fanout.admin.v1.UndoRequest
-	(*UndoResponse)(nil),                 // 53: fanout.admin.v1.UndoResponse
-	(*ConflictsRequest)(nil),             // 54: fanout.admin.v1.ConflictsRequest
-	(*ConflictsResponse)(nil),            // 55: fanout.admin.v1.ConflictsResponse
-	(*ConflictInfo)(nil),                 // 56: fanout.admin.v1.ConflictInfo
-	(*ConflictSide)(nil),                 // 57: fanout.admin.v1.ConflictSide
-	(*SettleConflictRequest)(nil),        // 58: fanout.admin.v1.SettleConflictRequest
-	(*SettleConflictResponse)(nil),       // 59: fanout.admin.v1.SettleConflictResponse
-	(*DeletionsRequest)(nil),             // 60: fanout.admin.v1.DeletionsRequest
-	(*DeletionsResponse)(nil),            // 61: fanout.admin.v1.DeletionsResponse
-	(*WaitingSubscription)(nil),          // 62: fanout.admin.v1.WaitingSubscription
-	(*DeletionInfo)(nil),                 // 63: fanout.admin.v1.DeletionInfo
-	(*AllowDeletionsRequest)(nil),        // 64: fanout.admin.v1.AllowDeletionsRequest
-	(*AllowDeletionsResponse)(nil),       // 65: fanout.admin.v1.AllowDeletionsResponse
-	(*RestoreDeletionsRequest)(nil),      // 66: fanout.admin.v1.RestoreDeletionsRequest
-	(*RestoreDeletionsResponse)(nil),     // 67: fanout.admin.v1.RestoreDeletionsResponse
-	(*AddMemberRequest)(nil),             // 68: fanout.admin.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),            // 69: fanout.admin.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),          // 70: fanout.admin.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),         // 71: fanout.admin.v1.RemoveMemberResponse
-	(*ForgetGroupRequest)(nil),           // 72: fanout.admin.v1.ForgetGroupRequest
-	(*ForgetGroupResponse)(nil),          // 73: fanout.admin.v1.ForgetGroupResponse
-	(*LeadRequest)(nil),                  // 74: fanout.admin.v1.LeadRequest
-	(*LeadResponse)(nil),                 // 75: fanout.admin.v1.LeadResponse
-	(*SaveCatalogRequest)(nil),           // 76: fanout.admin.v1.SaveCatalogRequest
-	(*SaveCatalogResponse)(nil),          // 77: fanout.admin.v1.SaveCatalogResponse
-	(*RestoreCatalogRequest)(nil),        // 78: fanout.admin.v1.RestoreCatalogRequest
-	(*RestoreCatalogResponse)(nil),       // 79: fanout.admin.v1.RestoreCatalogResponse
-	(*AcceptEpochRequest)(nil),           // 80: fanout.admin.v1.AcceptEpochRequest
-	(*AcceptEpochResponse)(nil),          // 81: fanout.admin.v1.AcceptEpochResponse
-	(*ViewRequest)(nil),                  // 82: fanout.admin.v1.ViewRequest
-	(*ViewResponse)(nil),                 // 83: fanout.admin.v1.ViewResponse
-	(*VerifyRequest)(nil),                // 84: fanout.admin.v1.VerifyRequest
-	(*VerifyResponse)(nil),               // 85: fanout.admin.v1.VerifyResponse
-	(*VerifyProgress)(nil),               // 86: fanout.admin.v1.VerifyProgress
-	(*VerifiedRef)(nil),                  // 87: fanout.admin.v1.VerifiedRef
-	(*Difference)(nil),                   // 88: fanout.admin.v1.Difference
-	(*VerifyDone)(nil),                   // 89: fanout.admin.v1.VerifyDone
-	(*DoctorRequest)(nil),                // 90: fanout.admin.v1.DoctorRequest
-	(*DoctorResponse)(nil),               // 91: fanout.admin.v1.DoctorResponse
-	(*ExamineRequest)(nil),               // 92: fanout.admin.v1.ExamineRequest
-	(*ExamineResponse)(nil),              // 93: fanout.admin.v1.ExamineResponse
-	(*BugReportRequest)(nil),             // 94: fanout.admin.v1.BugReportRequest
-	(*BugReportResponse)(nil),            // 95: fanout.admin.v1.BugReportResponse
-	(*Essential)(nil),                    // 96: fanout.admin.v1.Essential
-	(*Check)(nil),                        // 97: fanout.admin.v1.Check
-	(*StartRolloutRequest)(nil),          // 98: fanout.admin.v1.StartRolloutRequest
-	(*StartRolloutResponse)(nil),         // 99: fanout.admin.v1.StartRolloutResponse
-	(*SupersededRollout)(nil),            // 100: fanout.admin.v1.SupersededRollout
-	(*ImageVersion)(nil),                 // 101: fanout.admin.v1.ImageVersion
-	(*VersionChange)(nil),                // 102: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                   // 103: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),                // 104: fanout.admin.v1.PreflightSite
-	(*RegistryAuthorityRequest)(nil),     // 105: fanout.admin.v1.RegistryAuthorityRequest
-	(*RegistryAuthorityResponse)(nil),    // 106: fanout.admin.v1.RegistryAuthorityResponse
-	(*NodeLogins)(nil),                   // 107: fanout.admin.v1.NodeLogins
-	(*ReadyRequest)(nil),                 // 108: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                         // 109: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),                // 110: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),              // 111: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),             // 112: fanout.admin.v1.RolloutsResponse
-	(*RegionalRollout)(nil),              // 113: fanout.admin.v1.RegionalRollout
-	(*RolloutSite)(nil),                  // 114: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),          // 115: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),         // 116: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),              // 117: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),             // 118: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),           // 119: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),          // 120: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),                 // 121: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),                // 122: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),               // 123: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),              // 124: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),                // 125: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),               // 126: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),                // 127: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),             // 128: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),            // 129: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),                 // 130: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),                // 131: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),             // 132: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),            // 133: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),                // 134: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),          // 135: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),         // 136: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),     // 137: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil),    // 138: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),               // 139: fanout.admin.v1.RevokeResponse
-	(*CredentialsRequest)(nil),           // 140: fanout.admin.v1.CredentialsRequest
-	(*CredentialsResponse)(nil),          // 141: fanout.admin.v1.CredentialsResponse
-	(*TakeOverRequest)(nil),              // 142: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),             // 143: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),           // 144: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),          // 145: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),                // 146: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),               // 147: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),           // 148: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),          // 149: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),               // 150: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),              // 151: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),         // 152: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),                 // 153: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),        // 154: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),                // 155: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),         // 156: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),        // 157: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),                  // 158: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),          // 159: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),         // 160: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),       // 161: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),      // 162: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                   // 163: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),            // 164: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),           // 165: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),          // 166: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),         // 167: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),                 // 168: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),                // 169: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                         // 170: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                   // 171: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),                  // 172: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                   // 173: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),          // 174: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),         // 175: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),         // 176: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),        // 177: fanout.admin.v1.FinishRestoreResponse
-	nil,                                  // 178: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                                  // 179: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                                  // 180: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                                  // 181: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),            // 182: fanout.admin.v1.VersionChange.Now
-	nil,                                  // 183: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),          // 184: fanout.admin.v1.RegionalRollout.Ref
-	nil,                                  // 185: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil),    // 186: fanout.admin.v1.SetFreezeResponse.Shorter
-	nil,                                  // 187: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	(*CredentialsResponse_Password)(nil), // 188: fanout.admin.v1.CredentialsResponse.Password
-	(*CredentialsResponse_Reporter)(nil), // 189: fanout.admin.v1.CredentialsResponse.Reporter
-	(*v1.Trouble)(nil),                   // 190: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),          // 191: google.protobuf.Duration
-	(*v11.Descriptor)(nil),               // 192: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),        // 193: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                    // 194: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),                // 195: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),            // 196: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                   // 197: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                      // 198: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),               // 199: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                    // 200: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),              // 201: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                    // 202: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),                  // 203: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),             // 204: fanout.tree.v1.AuthorityKeys
-	(*v1.RobotDifference)(nil),           // 205: fanout.tree.v1.RobotDifference
-	(*v11.Running)(nil),                  // 206: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),              // 207: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                    // 208: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                   // 209: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),                  // 210: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                   // 211: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),            // 212: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),                 // 213: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),                  // 214: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),            // 215: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),                  // 216: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),              // 217: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),               // 218: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                   // 219: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),          // 220: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),              // 221: fanout.catalog.v1.PullAccount
-	(*v11.PullSecret)(nil),               // 222: fanout.catalog.v1.PullSecret
-	(*v11.Person)(nil),                   // 223: fanout.catalog.v1.Person
-	(*v11.ReporterToken)(nil),            // 224: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),                // 225: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                   // 226: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),              // 227: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),             // 228: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),             // 229: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                    // 230: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),             // 231: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),         // 232: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),               // 233: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),        // 234: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),              // 235: fanout.admin.v1.RunningResponse
+	(*AdmitRequest)(nil),                 // 53: fanout.admin.v1.AdmitRequest
+	(*AdmitResponse)(nil),                // 54: fanout.admin.v1.AdmitResponse
+	(*Verification)(nil),                 // 55: fanout.admin.v1.Verification
+	(*UndoResponse)(nil),                 // 56: fanout.admin.v1.UndoResponse
+	(*ConflictsRequest)(nil),             // 57: fanout.admin.v1.ConflictsRequest
+	(*ConflictsResponse)(nil),            // 58: fanout.admin.v1.ConflictsResponse
+	(*ConflictInfo)(nil),                 // 59: fanout.admin.v1.ConflictInfo
+	(*ConflictSide)(nil),                 // 60: fanout.admin.v1.ConflictSide
+	(*SettleConflictRequest)(nil),        // 61: fanout.admin.v1.SettleConflictRequest
+	(*SettleConflictResponse)(nil),       // 62: fanout.admin.v1.SettleConflictResponse
+	(*DeletionsRequest)(nil),             // 63: fanout.admin.v1.DeletionsRequest
+	(*DeletionsResponse)(nil),            // 64: fanout.admin.v1.DeletionsResponse
+	(*WaitingSubscription)(nil),          // 65: fanout.admin.v1.WaitingSubscription
+	(*DeletionInfo)(nil),                 // 66: fanout.admin.v1.DeletionInfo
+	(*AllowDeletionsRequest)(nil),        // 67: fanout.admin.v1.AllowDeletionsRequest
+	(*AllowDeletionsResponse)(nil),       // 68: fanout.admin.v1.AllowDeletionsResponse
+	(*RestoreDeletionsRequest)(nil),      // 69: fanout.admin.v1.RestoreDeletionsRequest
+	(*RestoreDeletionsResponse)(nil),     // 70: fanout.admin.v1.RestoreDeletionsResponse
+	(*AddMemberRequest)(nil),             // 71: fanout.admin.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),            // 72: fanout.admin.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),          // 73: fanout.admin.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),         // 74: fanout.admin.v1.RemoveMemberResponse
+	(*ForgetGroupRequest)(nil),           // 75: fanout.admin.v1.ForgetGroupRequest
+	(*ForgetGroupResponse)(nil),          // 76: fanout.admin.v1.ForgetGroupResponse
+	(*LeadRequest)(nil),                  // 77: fanout.admin.v1.LeadRequest
+	(*LeadResponse)(nil),                 // 78: fanout.admin.v1.LeadResponse
+	(*SaveCatalogRequest)(nil),           // 79: fanout.admin.v1.SaveCatalogRequest
+	(*SaveCatalogResponse)(nil),          // 80: fanout.admin.v1.SaveCatalogResponse
+	(*RestoreCatalogRequest)(nil),        // 81: fanout.admin.v1.RestoreCatalogRequest
+	(*RestoreCatalogResponse)(nil),       // 82: fanout.admin.v1.RestoreCatalogResponse
+	(*AcceptEpochRequest)(nil),           // 83: fanout.admin.v1.AcceptEpochRequest
+	(*AcceptEpochResponse)(nil),          // 84: fanout.admin.v1.AcceptEpochResponse
+	(*ViewRequest)(nil),                  // 85: fanout.admin.v1.ViewRequest
+	(*ViewResponse)(nil),                 // 86: fanout.admin.v1.ViewResponse
+	(*VerifyRequest)(nil),                // 87: fanout.admin.v1.VerifyRequest
+	(*VerifyResponse)(nil),               // 88: fanout.admin.v1.VerifyResponse
+	(*VerifyProgress)(nil),               // 89: fanout.admin.v1.VerifyProgress
+	(*VerifiedRef)(nil),                  // 90: fanout.admin.v1.VerifiedRef
+	(*Difference)(nil),                   // 91: fanout.admin.v1.Difference
+	(*VerifyDone)(nil),                   // 92: fanout.admin.v1.VerifyDone
+	(*DoctorRequest)(nil),                // 93: fanout.admin.v1.DoctorRequest
+	(*DoctorResponse)(nil),               // 94: fanout.admin.v1.DoctorResponse
+	(*ExamineRequest)(nil),               // 95: fanout.admin.v1.ExamineRequest
+	(*ExamineResponse)(nil),              // 96: fanout.admin.v1.ExamineResponse
+	(*BugReportRequest)(nil),             // 97: fanout.admin.v1.BugReportRequest
+	(*BugReportResponse)(nil),            // 98: fanout.admin.v1.BugReportResponse
+	(*Essential)(nil),                    // 99: fanout.admin.v1.Essential
+	(*Check)(nil),                        // 100: fanout.admin.v1.Check
+	(*StartRolloutRequest)(nil),          // 101: fanout.admin.v1.StartRolloutRequest
+	(*StartRolloutResponse)(nil),         // 102: fanout.admin.v1.StartRolloutResponse
+	(*SupersededRollout)(nil),            // 103: fanout.admin.v1.SupersededRollout
+	(*ImageVersion)(nil),                 // 104: fanout.admin.v1.ImageVersion
+	(*VersionChange)(nil),                // 105: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                   // 106: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),                // 107: fanout.admin.v1.PreflightSite
+	(*RegistryAuthorityRequest)(nil),     // 108: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil),    // 109: fanout.admin.v1.RegistryAuthorityResponse
+	(*NodeLogins)(nil),                   // 110: fanout.admin.v1.NodeLogins
+	(*ReadyRequest)(nil),                 // 111: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                         // 112: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),                // 113: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),              // 114: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),             // 115: fanout.admin.v1.RolloutsResponse
+	(*RegionalRollout)(nil),              // 116: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),                  // 117: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),          // 118: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),         // 119: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),              // 120: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),             // 121: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),           // 122: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),          // 123: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),                 // 124: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),                // 125: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),               // 126: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),              // 127: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),                // 128: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),               // 129: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),                // 130: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),             // 131: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),            // 132: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),                 // 133: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),                // 134: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),             // 135: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),            // 136: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),                // 137: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),          // 138: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),         // 139: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),     // 140: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil),    // 141: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),               // 142: fanout.admin.v1.RevokeResponse
+	(*CredentialsRequest)(nil),           // 143: fanout.admin.v1.CredentialsRequest
+	(*CredentialsResponse)(nil),          // 144: fanout.admin.v1.CredentialsResponse
+	(*TakeOverRequest)(nil),              // 145: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),             // 146: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),           // 147: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),          // 148: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),                // 149: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),               // 150: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),           // 151: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),          // 152: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),               // 153: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),              // 154: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),         // 155: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),                 // 156: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),        // 157: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),                // 158: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),         // 159: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),        // 160: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),                  // 161: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),          // 162: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),         // 163: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),       // 164: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),      // 165: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                   // 166: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),            // 167: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),           // 168: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),          // 169: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),         // 170: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),                 // 171: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),                // 172: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                         // 173: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                   // 174: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),                  // 175: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                   // 176: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),          // 177: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),         // 178: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),         // 179: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),        // 180: fanout.admin.v1.FinishRestoreResponse
+	nil,                                  // 181: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                                  // 182: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                                  // 183: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                                  // 184: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),            // 185: fanout.admin.v1.VersionChange.Now
+	nil,                                  // 186: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),          // 187: fanout.admin.v1.RegionalRollout.Ref
+	nil,                                  // 188: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil),    // 189: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                                  // 190: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*CredentialsResponse_Password)(nil), // 191: fanout.admin.v1.CredentialsResponse.Password
+	(*CredentialsResponse_Reporter)(nil), // 192: fanout.admin.v1.CredentialsResponse.Reporter
+	(*v1.Trouble)(nil),                   // 193: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),          // 194: google.protobuf.Duration
+	(*v11.Descriptor)(nil),               // 195: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),        // 196: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                    // 197: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),                // 198: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),            // 199: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                   // 200: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                      // 201: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),               // 202: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                    // 203: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),              // 204: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                    // 205: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),                  // 206: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),             // 207: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),           // 208: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),                  // 209: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),              // 210: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                    // 211: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                   // 212: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),                  // 213: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                   // 214: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),            // 215: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),                 // 216: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),                  // 217: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),            // 218: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),                  // 219: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),              // 220: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),               // 221: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                   // 222: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),          // 223: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),              // 224: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),               // 225: fanout.catalog.v1.PullSecret
+	(*v11.Person)(nil),                   // 226: fanout.catalog.v1.Person
+	(*v11.ReporterToken)(nil),            // 227: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),                // 228: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                   // 229: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),              // 230: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),             // 231: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),             // 232: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                    // 233: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),             // 234: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),         // 235: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 236: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),        // 237: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 238: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	190, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	191, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	193, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	194, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
-	21,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	192, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	192, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	193, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	193, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	194, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	195, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	196, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	193, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
-	17,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	193, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	178, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	197, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	193, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	15,  // 21: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
-	16,  // 22: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
-	14,  // 23: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
-	190, // 24: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
-	193, // 25: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
-	193, // 26: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	193, // 27: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	198, // 28: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	198, // 29: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	193, // 30: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	193, // 31: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	190, // 32: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	193, // 33: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	199, // 34: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	200, // 35: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	201, // 36: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	193, // 37: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	202, // 38: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	203, // 39: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	190, // 40: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	204, // 41: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	205, // 42: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	193, // 43: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	21,  // 44: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	194, // 45: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	195, // 46: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	196, // 47: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	20,  // 48: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	206, // 49: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	179, // 50: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	193, // 51: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	193, // 52: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	190, // 53: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	193, // 54: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	203, // 55: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	193, // 56: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	24,  // 57: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	21,  // 58: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	190, // 59: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	193, // 60: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	27,  // 61: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	195, // 62: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	203, // 63: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	203, // 64: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	193, // 65: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	193, // 66: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	190, // 67: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	207, // 68: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	193, // 69: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	193, // 70: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	28,  // 71: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	203, // 72: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	193, // 73: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	193, // 74: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	31,  // 75: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	32,  // 76: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	193, // 77: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	193, // 78: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 79: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	208, // 80: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 81: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	23,  // 82: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	209, // 83: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	21,  // 84: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	56,  // 85: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	210, // 86: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	211, // 87: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	38,  // 88: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	43,  // 89: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	31,  // 90: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	209, // 91: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	212, // 92: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	213, // 93: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	163, // 94: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	193, // 95: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	193, // 96: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	193, // 97: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	193, // 98: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	203, // 99: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	193, // 100: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	191, // 101: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	214, // 102: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	193, // 103: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	193, // 104: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	193, // 105: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	180, // 106: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	43,  // 107: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	193, // 108: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	193, // 109: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	193, // 110: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	193, // 111: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	193, // 112: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	49,  // 113: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	103, // 114: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	56,  // 115: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	57,  // 116: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	57,  // 117: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	193, // 118: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	57,  // 119: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	193, // 120: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	63,  // 121: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	62,  // 122: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	193, // 123: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	43,  // 124: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	43,  // 125: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	212, // 126: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	215, // 127: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	208, // 128: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	208, // 129: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	216, // 130: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	208, // 131: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	86,  // 132: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	87,  // 133: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	88,  // 134: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	89,  // 135: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	97,  // 136: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	181, // 137: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	96,  // 138: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	91,  // 139: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	217, // 140: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	210, // 141: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	104, // 142: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	102, // 143: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	103, // 144: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	100, // 145: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	193, // 146: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	101, // 147: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	182, // 148: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	193, // 149: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	97,  // 150: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	107, // 151: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
-	109, // 152: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	97,  // 153: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	210, // 154: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	193, // 155: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	114, // 156: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	183, // 157: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	113, // 158: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	184, // 159: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	185, // 160: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	21,  // 161: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	210, // 162: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	211, // 163: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	211, // 164: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	211, // 165: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	218, // 166: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	218, // 167: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	219, // 168: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	219, // 169: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	219, // 170: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	193, // 171: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	193, // 172: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	193, // 173: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	220, // 174: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	197, // 175: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	186, // 176: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	197, // 177: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	221, // 178: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	222, // 179: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	187, // 180: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	221, // 181: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	223, // 182: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
-	188, // 183: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
-	189, // 184: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
-	131, // 185: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
-	131, // 186: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
-	32,  // 187: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
-	32,  // 188: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
-	191, // 189: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	191, // 190: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	224, // 191: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	225, // 192: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	225, // 193: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	224, // 194: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	226, // 195: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	226, // 196: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	211, // 197: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	153, // 198: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	227, // 199: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	219, // 200: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	155, // 201: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	158, // 202: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	164, // 203: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	119, // 204: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	123, // 205: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	128, // 206: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	161, // 207: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	158, // 208: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	228, // 209: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	228, // 210: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	226, // 211: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	226, // 212: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	229, // 213: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	229, // 214: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	193, // 215: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	170, // 216: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	32,  // 217: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	171, // 218: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	171, // 219: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	172, // 220: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	173, // 221: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	193, // 222: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	229, // 223: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	230, // 224: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	193, // 225: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	193, // 226: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	231, // 227: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	215, // 228: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	193, // 229: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	101, // 230: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	193, // 231: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	193, // 232: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	224, // 233: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
-	8,   // 234: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 235: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	18,  // 236: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	22,  // 237: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	25,  // 238: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	29,  // 239: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	168, // 240: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	150, // 241: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	159, // 242: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	161, // 243: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	152, // 244: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	156, // 245: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	164, // 246: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	166, // 247: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	33,  // 248: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	35,  // 249: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	37,  // 250: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	39,  // 251: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	41,  // 252: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	44,  // 253: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	48,  // 254: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	50,  // 255: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	52,  // 256: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	54,  // 257: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	58,  // 258: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	60,  // 259: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	64,  // 260: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	66,  // 261: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	68,  // 262: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	70,  // 263: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	74,  // 264: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	72,  // 265: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	76,  // 266: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	78,  // 267: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	80,  // 268: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	176, // 269: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	174, // 270: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	46,  // 271: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	98,  // 272: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	111, // 273: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	115, // 274: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	117, // 275: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	119, // 276: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	121, // 277: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	123, // 278: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	125, // 279: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	128, // 280: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	130, // 281: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	134, // 282: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	140, // 283: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
-	135, // 284: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	137, // 285: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	142, // 286: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	144, // 287: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	146, // 288: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	148, // 289: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	132, // 290: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	82,  // 291: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	84,  // 292: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	90,  // 293: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	92,  // 294: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	94,  // 295: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	108, // 296: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	105, // 297: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 298: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 299: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 300: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	232, // 301: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	233, // 302: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 303: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 304: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	19,  // 305: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	23,  // 306: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	26,  // 307: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	30,  // 308: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	169, // 309: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	151, // 310: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	160, // 311: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	162, // 312: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	154, // 313: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	157, // 314: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	165, // 315: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	167, // 316: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	34,  // 317: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	36,  // 318: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	38,  // 319: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	40,  // 320: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	42,  // 321: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	45,  // 322: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	49,  // 323: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	51,  // 324: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	53,  // 325: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	55,  // 326: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	59,  // 327: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	61,  // 328: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	65,  // 329: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	67,  // 330: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	69,  // 331: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	71,  // 332: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	75,  // 333: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	73,  // 334: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	77,  // 335: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	79,  // 336: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	81,  // 337: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	177, // 338: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	175, // 339: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	47,  // 340: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	99,  // 341: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	112, // 342: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	116, // 343: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	118, // 344: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	120, // 345: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	122, // 346: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	124, // 347: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	126, // 348: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	129, // 349: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	131, // 350: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	139, // 351: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	141, // 352: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
-	136, // 353: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	138, // 354: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	143, // 355: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	145, // 356: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	147, // 357: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	149, // 358: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	133, // 359: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	83,  // 360: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	85,  // 361: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	91,  // 362: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	93,  // 363: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	95,  // 364: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	110, // 365: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	106, // 366: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 367: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 368: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 369: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	234, // 370: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	235, // 371: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	303, // [303:372] is the sub-list for method output_type
-	234, // [234:303] is the sub-list for method input_type
-	234, // [234:234] is the sub-list for extension type_name
-	234, // [234:234] is the sub-list for extension extendee
-	0,   // [0:234] is the sub-list for field type_name
+	55,  // 6: fanout.admin.v1.PublishRequest.verify:type_name -> fanout.admin.v1.Verification
+	21,  // 7: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
+	195, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	195, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	196, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	196, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 12: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
+	197, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	198, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	199, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	196, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	17,  // 17: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
+	196, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	181, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	200, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	196, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	15,  // 22: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
+	16,  // 23: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
+	14,  // 24: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
+	193, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	196, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	196, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	196, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	201, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	201, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	196, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	196, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	193, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	196, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	202, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	203, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	204, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	196, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	205, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	206, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	193, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	207, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	208, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	196, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	21,  // 45: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	197, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	198, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	199, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	20,  // 49: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
+	209, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	182, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	196, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	196, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	193, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	196, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	206, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	196, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	24,  // 58: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	21,  // 59: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	193, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	196, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	27,  // 62: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	198, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	206, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	206, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	196, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	196, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	193, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	210, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	196, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	196, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	28,  // 72: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	206, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	196, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	196, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	31,  // 76: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	32,  // 77: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	196, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	196, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 80: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	211, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 82: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	23,  // 83: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	212, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	21,  // 85: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	59,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	213, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	214, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	38,  // 89: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	43,  // 90: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	31,  // 91: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	212, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	215, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	216, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	166, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	196, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	196, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	196, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	196, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	206, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	196, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	194, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	217, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	196, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	196, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	196, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	183, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	43,  // 108: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	196, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	196, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	196, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	196, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	196, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	49,  // 114: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	106, // 115: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	59,  // 116: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	60,  // 117: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	60,  // 118: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	196, // 119: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	60,  // 120: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	196, // 121: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	66,  // 122: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	65,  // 123: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	196, // 124: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	43,  // 125: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	43,  // 126: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	215, // 127: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	218, // 128: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	211, // 129: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	211, // 130: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	219, // 131: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	211, // 132: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	89,  // 133: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	90,  // 134: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	91,  // 135: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	92,  // 136: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	100, // 137: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	184, // 138: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	99,  // 139: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	94,  // 140: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	220, // 141: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	213, // 142: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	107, // 143: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	105, // 144: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	106, // 145: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	103, // 146: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	196, // 147: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	104, // 148: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	185, // 149: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	196, // 150: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	100, // 151: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	110, // 152: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
+	112, // 153: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	100, // 154: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	213, // 155: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	196, // 156: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	117, // 157: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	186, // 158: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	116, // 159: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	187, // 160: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	188, // 161: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	21,  // 162: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	213, // 163: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	214, // 164: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	214, // 165: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	214, // 166: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	221, // 167: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	221, // 168: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	222, // 169: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	222, // 170: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	222, // 171: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	196, // 172: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	196, // 173: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	196, // 174: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	223, // 175: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	200, // 176: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	189, // 177: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	200, // 178: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	224, // 179: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	225, // 180: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	190, // 181: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	224, // 182: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	226, // 183: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
+	191, // 184: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
+	192, // 185: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
+	134, // 186: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
+	134, // 187: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
+	32,  // 188: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
+	32,  // 189: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
+	194, // 190: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	194, // 191: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	227, // 192: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	228, // 193: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	228, // 194: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	227, // 195: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	229, // 196: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	229, // 197: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	214, // 198: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	156, // 199: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	230, // 200: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	222, // 201: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	158, // 202: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	161, // 203: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	167, // 204: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	122, // 205: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	126, // 206: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	131, // 207: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	164, // 208: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	161, // 209: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	231, // 210: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	231, // 211: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	229, // 212: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	229, // 213: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	232, // 214: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	232, // 215: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	196, // 216: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	173, // 217: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	32,  // 218: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	174, // 219: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	174, // 220: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	175, // 221: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	176, // 222: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	196, // 223: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	232, // 224: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	233, // 225: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	196, // 226: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	196, // 227: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	234, // 228: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	218, // 229: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	196, // 230: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	104, // 231: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	196, // 232: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	196, // 233: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	227, // 234: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
+	8,   // 235: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 236: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	18,  // 237: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	22,  // 238: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	25,  // 239: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	29,  // 240: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	171, // 241: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	153, // 242: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	162, // 243: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	164, // 244: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	155, // 245: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	159, // 246: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	167, // 247: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	169, // 248: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	33,  // 249: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	35,  // 250: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	37,  // 251: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	39,  // 252: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	41,  // 253: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	44,  // 254: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	48,  // 255: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	50,  // 256: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	52,  // 257: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 258: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
+	57,  // 259: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	61,  // 260: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	63,  // 261: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	67,  // 262: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	69,  // 263: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	71,  // 264: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	73,  // 265: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	77,  // 266: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	75,  // 267: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	79,  // 268: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	81,  // 269: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	83,  // 270: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	179, // 271: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	177, // 272: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	46,  // 273: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	101, // 274: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	114, // 275: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	118, // 276: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	120, // 277: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	122, // 278: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	124, // 279: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	126, // 280: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	128, // 281: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	131, // 282: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	133, // 283: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	137, // 284: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	143, // 285: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	138, // 286: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	140, // 287: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	145, // 288: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	147, // 289: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	149, // 290: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	151, // 291: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	135, // 292: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	85,  // 293: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	87,  // 294: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	93,  // 295: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	95,  // 296: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	97,  // 297: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	111, // 298: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	108, // 299: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 300: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 301: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 302: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	235, // 303: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	236, // 304: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 305: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 306: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	19,  // 307: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	23,  // 308: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	26,  // 309: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	30,  // 310: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	172, // 311: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	154, // 312: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	163, // 313: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	165, // 314: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	157, // 315: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	160, // 316: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	168, // 317: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	170, // 318: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	34,  // 319: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	36,  // 320: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	38,  // 321: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	40,  // 322: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	42,  // 323: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	45,  // 324: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	49,  // 325: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	51,  // 326: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	56,  // 327: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 328: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
+	58,  // 329: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	62,  // 330: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	64,  // 331: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	68,  // 332: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	70,  // 333: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	72,  // 334: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	74,  // 335: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	78,  // 336: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	76,  // 337: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	80,  // 338: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	82,  // 339: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	84,  // 340: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	180, // 341: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	178, // 342: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	47,  // 343: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	102, // 344: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	115, // 345: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	119, // 346: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	121, // 347: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	123, // 348: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	125, // 349: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	127, // 350: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	129, // 351: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	132, // 352: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	134, // 353: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	142, // 354: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	144, // 355: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	139, // 356: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	141, // 357: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	146, // 358: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	148, // 359: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	150, // 360: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	152, // 361: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	136, // 362: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	86,  // 363: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	88,  // 364: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	94,  // 365: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	96,  // 366: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	98,  // 367: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	113, // 368: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	109, // 369: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 370: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 371: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 372: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	237, // 373: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	238, // 374: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	305, // [305:375] is the sub-list for method output_type
+	235, // [235:305] is the sub-list for method input_type
+	235, // [235:235] is the sub-list for extension type_name
+	235, // [235:235] is the sub-list for extension extendee
+	0,   // [0:235] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -17053,20 +17225,20 @@ func file_fanout_admin_v1_admin_proto_init() {
 	file_fanout_admin_v1_running_proto_init()
 	file_fanout_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
 	file_fanout_admin_v1_admin_proto_msgTypes[21].OneofWrappers = []any{}
-	file_fanout_admin_v1_admin_proto_msgTypes[85].OneofWrappers = []any{
+	file_fanout_admin_v1_admin_proto_msgTypes[88].OneofWrappers = []any{
 		(*VerifyResponse_Progress)(nil),
 		(*VerifyResponse_Ref)(nil),
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[170].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[173].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   190,
+			NumMessages:   193,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -44,6 +44,7 @@ const (
 	AdminService_Unpublish_FullMethodName         = "/fanout.admin.v1.AdminService/Unpublish"
 	AdminService_Purge_FullMethodName             = "/fanout.admin.v1.AdminService/Purge"
 	AdminService_Undo_FullMethodName              = "/fanout.admin.v1.AdminService/Undo"
+	AdminService_Admit_FullMethodName             = "/fanout.admin.v1.AdminService/Admit"
 	AdminService_Conflicts_FullMethodName         = "/fanout.admin.v1.AdminService/Conflicts"
 	AdminService_SettleConflict_FullMethodName    = "/fanout.admin.v1.AdminService/SettleConflict"
 	AdminService_Deletions_FullMethodName         = "/fanout.admin.v1.AdminService/Deletions"
@@ -163,6 +164,8 @@ type AdminServiceClient interface {
 	// Undo publishes a deleted ref again.
 	// FAILED_PRECONDITION: the ref is not deleted, or no site has its content any more.
 	Undo(ctx context.Context, in *UndoRequest, opts ...grpc.CallOption) (*UndoResponse, error)
+	// Admit admits an image in place of the verifiers that policies require. It publishes nothing itself.
+	Admit(ctx context.Context, in *AdmitRequest, opts ...grpc.CallOption) (*AdmitResponse, error)
 	// Conflicts lists unresolved conflicts: pushes at headquarters that lost to another push of the same
 	// ref.
 	Conflicts(ctx context.Context, in *ConflictsRequest, opts ...grpc.CallOption) (*ConflictsResponse, error)
@@ -588,6 +591,16 @@ func (c *adminServiceClient) Undo(ctx context.Context, in *UndoRequest, opts ...
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UndoResponse)
 	err := c.cc.Invoke(ctx, AdminService_Undo_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) Admit(ctx context.Context, in *AdmitRequest, opts ...grpc.CallOption) (*AdmitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdmitResponse)
+	err := c.cc.Invoke(ctx, AdminService_Admit_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1182,6 +1195,8 @@ type AdminServiceServer interface {
 	// Undo publishes a deleted ref again.
 	// FAILED_PRECONDITION: the ref is not deleted, or no site has its content any more.
 	Undo(context.Context, *UndoRequest) (*UndoResponse, error)
+	// Admit admits an image in place of the verifiers that policies require. It publishes nothing itself.
+	Admit(context.Context, *AdmitRequest) (*AdmitResponse, error)
 	// Conflicts lists unresolved conflicts: pushes at headquarters that lost to another push of the same
 	// ref.
 	Conflicts(context.Context, *ConflictsRequest) (*ConflictsResponse, error)
@@ -1397,6 +1412,9 @@ func (UnimplementedAdminServiceServer) Purge(context.Context, *PurgeRequest) (*P
 }
 func (UnimplementedAdminServiceServer) Undo(context.Context, *UndoRequest) (*UndoResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Undo not implemented")
+}
+func (UnimplementedAdminServiceServer) Admit(context.Context, *AdmitRequest) (*AdmitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Admit not implemented")
 }
 func (UnimplementedAdminServiceServer) Conflicts(context.Context, *ConflictsRequest) (*ConflictsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Conflicts not implemented")
@@ -1925,6 +1943,24 @@ func _AdminService_Undo_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Undo(ctx, req.(*UndoRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_Admit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdmitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Admit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Admit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Admit(ctx, req.(*AdmitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2778,6 +2814,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Undo",
 			Handler:    _AdminService_Undo_Handler,
+		},
+		{
+			MethodName: "Admit",
+			Handler:    _AdminService_Admit_Handler,
 		},
 		{
 			MethodName: "Conflicts",

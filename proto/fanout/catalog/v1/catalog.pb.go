@@ -201,7 +201,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69, 0}
 }
 
 // Kind says what happened.
@@ -326,7 +326,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80, 0}
 }
 
 // Phase is the state of a headquarters during and after a restore. Headquarters publishes and serves its groups
@@ -388,7 +388,7 @@ func (x Recovery_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Recovery_Phase.Descriptor instead.
 func (Recovery_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{101, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{102, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -2643,6 +2643,7 @@ type Change struct {
 	//	*Change_RestoreAccess
 	//	*Change_NoteCluster
 	//	*Change_SetReporterToken
+	//	*Change_Admit
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3108,6 +3109,15 @@ func (x *Change) GetSetReporterToken() *SetReporterToken {
 	return nil
 }
 
+func (x *Change) GetAdmit() *Admission {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_Admit); ok {
+			return x.Admit
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -3357,6 +3367,11 @@ type Change_SetReporterToken struct {
 	SetReporterToken *SetReporterToken `protobuf:"bytes,240,opt,name=set_reporter_token,json=setReporterToken,proto3,oneof"`
 }
 
+type Change_Admit struct {
+	// admit stores an admission. It is used only at headquarters, and requires feature level 12.
+	Admit *Admission `protobuf:"bytes,250,opt,name=admit,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -3450,6 +3465,8 @@ func (*Change_RestoreAccess) isChange_Kind() {}
 func (*Change_NoteCluster) isChange_Kind() {}
 
 func (*Change_SetReporterToken) isChange_Kind() {}
+
+func (*Change_Admit) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -5560,6 +5577,7 @@ type SnapshotItem struct {
 	//	*SnapshotItem_Episode
 	//	*SnapshotItem_Cluster
 	//	*SnapshotItem_ReporterToken
+	//	*SnapshotItem_Admission
 	Kind          isSnapshotItem_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5737,6 +5755,15 @@ func (x *SnapshotItem) GetReporterToken() *ReporterToken {
 	return nil
 }
 
+func (x *SnapshotItem) GetAdmission() *Admission {
+	if x != nil {
+		if x, ok := x.Kind.(*SnapshotItem_Admission); ok {
+			return x.Admission
+		}
+	}
+	return nil
+}
+
 type isSnapshotItem_Kind interface {
 	isSnapshotItem_Kind()
 }
@@ -5817,6 +5844,11 @@ type SnapshotItem_ReporterToken struct {
 	ReporterToken *ReporterToken `protobuf:"bytes,240,opt,name=reporter_token,json=reporterToken,proto3,oneof"`
 }
 
+type SnapshotItem_Admission struct {
+	// admission is the admission of an image. It requires feature level 12.
+	Admission *Admission `protobuf:"bytes,250,opt,name=admission,proto3,oneof"`
+}
+
 func (*SnapshotItem_Header) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Record) isSnapshotItem_Kind() {}
@@ -5846,6 +5878,8 @@ func (*SnapshotItem_Episode) isSnapshotItem_Kind() {}
 func (*SnapshotItem_Cluster) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_ReporterToken) isSnapshotItem_Kind() {}
+
+func (*SnapshotItem_Admission) isSnapshotItem_Kind() {}
 
 // SnapshotHeader contains the parts of the state that are not stored as separate items.
 type SnapshotHeader struct {
@@ -6938,7 +6972,10 @@ type Policy struct {
 	// delivery is staged then. If the field is empty, the plan decides.
 	Approval string `protobuf:"bytes,11,opt,name=approval,proto3" json:"approval,omitempty"`
 	// plan is the name of the stored plan for promotions that name none. It requires feature level 11.
-	Plan          string `protobuf:"bytes,12,opt,name=plan,proto3" json:"plan,omitempty"`
+	Plan string `protobuf:"bytes,12,opt,name=plan,proto3" json:"plan,omitempty"`
+	// require names the verifiers that must admit an image before it is published in these repositories, or promoted
+	// into them. It requires feature level 12.
+	Require       []string `protobuf:"bytes,20,rep,name=require,proto3" json:"require,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7022,6 +7059,77 @@ func (x *Policy) GetPlan() string {
 	return ""
 }
 
+func (x *Policy) GetRequire() []string {
+	if x != nil {
+		return x.Require
+	}
+	return nil
+}
+
+// Admission records that a verifier, or an admin, has admitted an image. It holds in every repository.
+type Admission struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is the digest of the image.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// verifier is the name of the verifier. It is empty if an admin has admitted the image in place of all verifiers.
+	Verifier string `protobuf:"bytes,2,opt,name=verifier,proto3" json:"verifier,omitempty"`
+	// at is when the admission was stored. The state machine sets it.
+	At            *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Admission) Reset() {
+	*x = Admission{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Admission) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Admission) ProtoMessage() {}
+
+func (x *Admission) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Admission.ProtoReflect.Descriptor instead.
+func (*Admission) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *Admission) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Admission) GetVerifier() string {
+	if x != nil {
+		return x.Verifier
+	}
+	return ""
+}
+
+func (x *Admission) GetAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
 // Rollout is the state of one promotion.
 type Rollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7088,7 +7196,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7100,7 +7208,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7113,7 +7221,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Rollout) GetId() string {
@@ -7325,7 +7433,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7337,7 +7445,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7350,7 +7458,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -7439,7 +7547,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7451,7 +7559,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7464,7 +7572,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -7506,7 +7614,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7518,7 +7626,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7531,7 +7639,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -7580,7 +7688,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7592,7 +7700,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7605,7 +7713,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -7654,7 +7762,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7666,7 +7774,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7679,7 +7787,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Undone) GetBy() string {
@@ -7728,7 +7836,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7740,7 +7848,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7753,7 +7861,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -7819,7 +7927,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7831,7 +7939,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7844,7 +7952,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -7941,7 +8049,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7953,7 +8061,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7966,7 +8074,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Exception) GetPast() string {
@@ -8037,7 +8145,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8049,7 +8157,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8062,7 +8170,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -8190,7 +8298,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8202,7 +8310,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8215,7 +8323,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -8326,7 +8434,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8338,7 +8446,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8351,7 +8459,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -8539,7 +8647,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8551,7 +8659,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8564,7 +8672,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -8634,7 +8742,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8646,7 +8754,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8659,7 +8767,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -8772,7 +8880,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8784,7 +8892,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8797,7 +8905,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -8853,7 +8961,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8865,7 +8973,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8878,7 +8986,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -8950,7 +9058,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8962,7 +9070,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8975,7 +9083,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -9040,7 +9148,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9052,7 +9160,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9065,7 +9173,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -9119,7 +9227,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9131,7 +9239,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9144,7 +9252,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -9259,7 +9367,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9271,7 +9379,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9284,7 +9392,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -9366,7 +9474,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9378,7 +9486,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9391,7 +9499,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -9427,7 +9535,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9439,7 +9547,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9452,7 +9560,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -9479,7 +9587,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9491,7 +9599,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9504,7 +9612,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -9548,7 +9656,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9560,7 +9668,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9573,7 +9681,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{89}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SetPlan) GetName() string {
@@ -9605,7 +9713,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9617,7 +9725,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9630,7 +9738,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{90}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -9678,7 +9786,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9690,7 +9798,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9703,7 +9811,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{91}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -9774,7 +9882,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9786,7 +9894,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9799,7 +9907,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{92}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -9858,7 +9966,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9870,7 +9978,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9883,7 +9991,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{93}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -9935,7 +10043,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9947,7 +10055,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9960,7 +10068,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{94}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -9989,7 +10097,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10001,7 +10109,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10014,7 +10122,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{95}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -10040,7 +10148,7 @@ type NoteFreezes struct {
 
 func (x *NoteFreezes) Reset() {
 	*x = NoteFreezes{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10052,7 +10160,7 @@ func (x *NoteFreezes) String() string {
 func (*NoteFreezes) ProtoMessage() {}
 
 func (x *NoteFreezes) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10065,7 +10173,7 @@ func (x *NoteFreezes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteFreezes.ProtoReflect.Descriptor instead.
 func (*NoteFreezes) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{96}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *NoteFreezes) GetBelow() []*Freeze {
@@ -10106,7 +10214,7 @@ type FrozenTag struct {
 
 func (x *FrozenTag) Reset() {
 	*x = FrozenTag{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10118,7 +10226,7 @@ func (x *FrozenTag) String() string {
 func (*FrozenTag) ProtoMessage() {}
 
 func (x *FrozenTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10131,7 +10239,7 @@ func (x *FrozenTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenTag.ProtoReflect.Descriptor instead.
 func (*FrozenTag) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{97}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *FrozenTag) GetRepository() string {
@@ -10177,7 +10285,7 @@ type FormerRecord struct {
 
 func (x *FormerRecord) Reset() {
 	*x = FormerRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10189,7 +10297,7 @@ func (x *FormerRecord) String() string {
 func (*FormerRecord) ProtoMessage() {}
 
 func (x *FormerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10202,7 +10310,7 @@ func (x *FormerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FormerRecord.ProtoReflect.Descriptor instead.
 func (*FormerRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{98}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *FormerRecord) GetRecord() *Record {
@@ -10241,7 +10349,7 @@ type FrozenReport struct {
 
 func (x *FrozenReport) Reset() {
 	*x = FrozenReport{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[99]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10253,7 +10361,7 @@ func (x *FrozenReport) String() string {
 func (*FrozenReport) ProtoMessage() {}
 
 func (x *FrozenReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[99]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10266,7 +10374,7 @@ func (x *FrozenReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReport.ProtoReflect.Descriptor instead.
 func (*FrozenReport) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{99}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *FrozenReport) GetGroup() string {
@@ -10305,7 +10413,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[100]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10317,7 +10425,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[100]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10330,7 +10438,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{100}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Decision) GetDigest() string {
@@ -10391,7 +10499,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[101]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10403,7 +10511,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[101]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10416,7 +10524,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{101}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Recovery) GetPhase() Recovery_Phase {
@@ -10509,7 +10617,7 @@ type SetRecovery struct {
 
 func (x *SetRecovery) Reset() {
 	*x = SetRecovery{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[102]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10521,7 +10629,7 @@ func (x *SetRecovery) String() string {
 func (*SetRecovery) ProtoMessage() {}
 
 func (x *SetRecovery) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[102]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10534,7 +10642,7 @@ func (x *SetRecovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRecovery.ProtoReflect.Descriptor instead.
 func (*SetRecovery) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{102}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SetRecovery) GetExpect() *Recovery {
@@ -10577,7 +10685,7 @@ type TakeBack struct {
 
 func (x *TakeBack) Reset() {
 	*x = TakeBack{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[103]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10589,7 +10697,7 @@ func (x *TakeBack) String() string {
 func (*TakeBack) ProtoMessage() {}
 
 func (x *TakeBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[103]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10602,7 +10710,7 @@ func (x *TakeBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeBack.ProtoReflect.Descriptor instead.
 func (*TakeBack) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{103}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TakeBack) GetRecord() *Record {
@@ -10666,7 +10774,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[104]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10678,7 +10786,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[104]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10691,7 +10799,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{104}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Reason) GetId() string {
@@ -10735,7 +10843,7 @@ type KeptImage struct {
 
 func (x *KeptImage) Reset() {
 	*x = KeptImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[105]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10747,7 +10855,7 @@ func (x *KeptImage) String() string {
 func (*KeptImage) ProtoMessage() {}
 
 func (x *KeptImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[105]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10760,7 +10868,7 @@ func (x *KeptImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptImage.ProtoReflect.Descriptor instead.
 func (*KeptImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{105}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *KeptImage) GetRef() string {
@@ -10965,7 +11073,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xb2\x19\n" +
+	" \x01(\tR\bchecksum\"\xe9\x19\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -11018,7 +11126,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\ttake_back\x18\x97\x01 \x01(\v2\x1b.fanout.catalog.v1.TakeBackH\x00R\btakeBack\x12J\n" +
 	"\x0erestore_access\x18\xaa\x01 \x01(\v2 .fanout.catalog.v1.RestoreAccessH\x00R\rrestoreAccess\x12D\n" +
 	"\fnote_cluster\x18\xb4\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteClusterH\x00R\vnoteCluster\x12T\n" +
-	"\x12set_reporter_token\x18\xf0\x01 \x01(\v2#.fanout.catalog.v1.SetReporterTokenH\x00R\x10setReporterTokenB\x06\n" +
+	"\x12set_reporter_token\x18\xf0\x01 \x01(\v2#.fanout.catalog.v1.SetReporterTokenH\x00R\x10setReporterToken\x125\n" +
+	"\x05admit\x18\xfa\x01 \x01(\v2\x1c.fanout.catalog.v1.AdmissionH\x00R\x05admitB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -11188,7 +11297,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
 	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
 	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\x128\n" +
-	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\x9c\a\n" +
+	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\xdb\a\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -11206,7 +11315,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTag\x126\n" +
 	"\aepisode\x18( \x01(\v2\x1a.fanout.catalog.v1.EpisodeH\x00R\aepisode\x126\n" +
 	"\acluster\x182 \x01(\v2\x1a.fanout.catalog.v1.ClusterH\x00R\acluster\x12J\n" +
-	"\x0ereporter_token\x18\xf0\x01 \x01(\v2 .fanout.catalog.v1.ReporterTokenH\x00R\rreporterTokenB\x06\n" +
+	"\x0ereporter_token\x18\xf0\x01 \x01(\v2 .fanout.catalog.v1.ReporterTokenH\x00R\rreporterToken\x12=\n" +
+	"\tadmission\x18\xfa\x01 \x01(\v2\x1c.fanout.catalog.v1.AdmissionH\x00R\tadmissionB\x06\n" +
 	"\x04kind\"\xfd\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
@@ -11303,7 +11413,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\treferrers\x18\x02 \x03(\v2\x1d.fanout.catalog.v1.DescriptorR\treferrers\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\tR\x06groups\x12\x18\n" +
 	"\arollout\x18\x04 \x01(\tR\arollout\x12 \n" +
-	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\"\xe7\x01\n" +
+	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\"\x81\x02\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
 	"\frepositories\x18\x02 \x03(\tR\frepositories\x12\x1a\n" +
@@ -11314,7 +11424,12 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x01(\tR\n" +
 	"rolledBack\x12\x1a\n" +
 	"\bapproval\x18\v \x01(\tR\bapproval\x12\x12\n" +
-	"\x04plan\x18\f \x01(\tR\x04plan\"\xd9\a\n" +
+	"\x04plan\x18\f \x01(\tR\x04plan\x12\x18\n" +
+	"\arequire\x18\x14 \x03(\tR\arequire\"k\n" +
+	"\tAdmission\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
+	"\bverifier\x18\x02 \x01(\tR\bverifier\x12*\n" +
+	"\x02at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"\xd9\a\n" +
 	"\aRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x124\n" +
 	"\x05items\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.RolloutItemR\x05items\x12+\n" +
@@ -11697,7 +11812,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Contact)(0),                  // 1: fanout.catalog.v1.Contact
@@ -11770,92 +11885,93 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*Window)(nil),                // 68: fanout.catalog.v1.Window
 	(*Release)(nil),               // 69: fanout.catalog.v1.Release
 	(*Policy)(nil),                // 70: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 71: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 72: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 73: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 74: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 75: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 76: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 77: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 78: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 79: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 80: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 81: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 82: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 83: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 84: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 85: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 86: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 87: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 88: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 89: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 90: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 91: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 92: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 93: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 94: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 95: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 96: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 97: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 98: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 99: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 100: fanout.catalog.v1.SetFreezesAbove
-	(*NoteFreezes)(nil),           // 101: fanout.catalog.v1.NoteFreezes
-	(*FrozenTag)(nil),             // 102: fanout.catalog.v1.FrozenTag
-	(*FormerRecord)(nil),          // 103: fanout.catalog.v1.FormerRecord
-	(*FrozenReport)(nil),          // 104: fanout.catalog.v1.FrozenReport
-	(*Decision)(nil),              // 105: fanout.catalog.v1.Decision
-	(*Recovery)(nil),              // 106: fanout.catalog.v1.Recovery
-	(*SetRecovery)(nil),           // 107: fanout.catalog.v1.SetRecovery
-	(*TakeBack)(nil),              // 108: fanout.catalog.v1.TakeBack
-	(*Reason)(nil),                // 109: fanout.catalog.v1.Reason
-	(*KeptImage)(nil),             // 110: fanout.catalog.v1.KeptImage
-	nil,                           // 111: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 112: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 113: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 114: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 115: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 116: google.protobuf.Duration
-	(*Signature)(nil),             // 117: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 118: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 119: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 120: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 121: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 122: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 123: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 124: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 125: fanout.catalog.v1.SetRateOverride
-	(*SetPullAccess)(nil),         // 126: fanout.catalog.v1.SetPullAccess
-	(*NoteEpisodes)(nil),          // 127: fanout.catalog.v1.NoteEpisodes
-	(*RestoreAccess)(nil),         // 128: fanout.catalog.v1.RestoreAccess
-	(*NoteCluster)(nil),           // 129: fanout.catalog.v1.NoteCluster
-	(*SetReporterToken)(nil),      // 130: fanout.catalog.v1.SetReporterToken
-	(*Episode)(nil),               // 131: fanout.catalog.v1.Episode
-	(*Cluster)(nil),               // 132: fanout.catalog.v1.Cluster
-	(*ReporterToken)(nil),         // 133: fanout.catalog.v1.ReporterToken
-	(*Access)(nil),                // 134: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 135: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 136: fanout.catalog.v1.RateOverride
-	(*Running)(nil),               // 137: fanout.catalog.v1.Running
+	(*Admission)(nil),             // 71: fanout.catalog.v1.Admission
+	(*Rollout)(nil),               // 72: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 73: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 74: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 75: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 76: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 77: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 78: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 79: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 80: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 81: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 82: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 83: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 84: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 85: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 86: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 87: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 88: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 89: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 90: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 91: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 92: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 93: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 94: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 95: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 96: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 97: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 98: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 99: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 100: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 101: fanout.catalog.v1.SetFreezesAbove
+	(*NoteFreezes)(nil),           // 102: fanout.catalog.v1.NoteFreezes
+	(*FrozenTag)(nil),             // 103: fanout.catalog.v1.FrozenTag
+	(*FormerRecord)(nil),          // 104: fanout.catalog.v1.FormerRecord
+	(*FrozenReport)(nil),          // 105: fanout.catalog.v1.FrozenReport
+	(*Decision)(nil),              // 106: fanout.catalog.v1.Decision
+	(*Recovery)(nil),              // 107: fanout.catalog.v1.Recovery
+	(*SetRecovery)(nil),           // 108: fanout.catalog.v1.SetRecovery
+	(*TakeBack)(nil),              // 109: fanout.catalog.v1.TakeBack
+	(*Reason)(nil),                // 110: fanout.catalog.v1.Reason
+	(*KeptImage)(nil),             // 111: fanout.catalog.v1.KeptImage
+	nil,                           // 112: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 113: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 114: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 115: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 116: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 117: google.protobuf.Duration
+	(*Signature)(nil),             // 118: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 119: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 120: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 121: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 122: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 123: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 124: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 125: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 126: fanout.catalog.v1.SetRateOverride
+	(*SetPullAccess)(nil),         // 127: fanout.catalog.v1.SetPullAccess
+	(*NoteEpisodes)(nil),          // 128: fanout.catalog.v1.NoteEpisodes
+	(*RestoreAccess)(nil),         // 129: fanout.catalog.v1.RestoreAccess
+	(*NoteCluster)(nil),           // 130: fanout.catalog.v1.NoteCluster
+	(*SetReporterToken)(nil),      // 131: fanout.catalog.v1.SetReporterToken
+	(*Episode)(nil),               // 132: fanout.catalog.v1.Episode
+	(*Cluster)(nil),               // 133: fanout.catalog.v1.Cluster
+	(*ReporterToken)(nil),         // 134: fanout.catalog.v1.ReporterToken
+	(*Access)(nil),                // 135: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 136: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 137: fanout.catalog.v1.RateOverride
+	(*Running)(nil),               // 138: fanout.catalog.v1.Running
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	5,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	5,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	115, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	115, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	116, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	116, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
 	69,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	116, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	117, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	117, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	118, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	7,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	115, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	115, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	115, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	116, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	116, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	116, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	8,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	115, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	115, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	115, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
-	105, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
-	105, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
+	116, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	116, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	116, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	106, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
+	106, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
 	9,   // 17: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	12,  // 18: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	13,  // 19: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
@@ -11864,30 +11980,30 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	17,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	15,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	11,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	115, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
-	111, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	116, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
+	112, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	11,  // 27: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
 	26,  // 28: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
 	27,  // 29: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	116, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	117, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
 	23,  // 31: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
 	21,  // 32: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
 	23,  // 33: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
 	22,  // 34: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
-	116, // 35: fanout.catalog.v1.GroupConfig.max_offline:type_name -> google.protobuf.Duration
+	117, // 35: fanout.catalog.v1.GroupConfig.max_offline:type_name -> google.protobuf.Duration
 	24,  // 36: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
-	112, // 37: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	113, // 37: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
 	24,  // 38: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
 	24,  // 39: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
 	12,  // 40: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	113, // 41: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	114, // 41: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
 	17,  // 42: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
 	29,  // 43: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
 	14,  // 44: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	23,  // 45: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
 	17,  // 46: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
 	17,  // 47: fanout.catalog.v1.Group.dropped:type_name -> fanout.catalog.v1.Scope
-	115, // 48: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	116, // 48: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
 	31,  // 49: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
 	36,  // 50: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
 	37,  // 51: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
@@ -11905,215 +12021,218 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	58,  // 63: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
 	54,  // 64: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
 	56,  // 65: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	85,  // 66: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	86,  // 67: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	87,  // 68: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	95,  // 69: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	99,  // 70: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	100, // 71: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	86,  // 66: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	87,  // 67: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	88,  // 68: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	96,  // 69: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	100, // 70: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	101, // 71: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
 	35,  // 72: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	118, // 73: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	119, // 73: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
 	33,  // 74: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	119, // 75: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	120, // 76: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	121, // 77: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	122, // 78: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	123, // 79: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	92,  // 80: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	94,  // 81: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	97,  // 82: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	120, // 75: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	121, // 76: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	122, // 77: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	123, // 78: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	124, // 79: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	93,  // 80: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	95,  // 81: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	98,  // 82: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
 	55,  // 83: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
 	41,  // 84: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	124, // 85: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	125, // 86: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	125, // 85: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	126, // 86: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
 	25,  // 87: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
 	32,  // 88: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	126, // 89: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	101, // 90: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	127, // 91: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	107, // 92: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
-	108, // 93: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	128, // 94: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
-	129, // 95: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
-	130, // 96: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
-	31,  // 97: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	70,  // 98: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	34,  // 99: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	6,   // 100: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	5,   // 101: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 102: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	115, // 103: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	115, // 104: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	38,  // 105: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	115, // 106: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	5,   // 107: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	105, // 108: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	6,   // 109: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	9,   // 110: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	10,  // 111: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	17,  // 112: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	15,  // 113: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	102, // 114: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	9,   // 115: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	17,  // 116: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 117: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	17,  // 118: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	18,  // 119: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	19,  // 120: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	28,  // 121: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	5,   // 122: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	115, // 123: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	115, // 124: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	115, // 125: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	50,  // 126: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	115, // 127: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	6,   // 128: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	28,  // 129: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	10,  // 130: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	71,  // 131: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	70,  // 132: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 133: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	75,  // 134: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	106, // 135: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	60,  // 136: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	6,   // 137: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	18,  // 138: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	28,  // 139: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	62,  // 140: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	61,  // 141: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	50,  // 142: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	53,  // 143: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	71,  // 144: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	91,  // 145: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	96,  // 146: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	102, // 147: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	131, // 148: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	132, // 149: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
-	133, // 150: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
-	9,   // 151: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	10,  // 152: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	115, // 153: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	19,  // 154: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 155: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	70,  // 156: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 157: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 158: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	42,  // 159: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	43,  // 160: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	134, // 161: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	135, // 162: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	93,  // 163: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	75,  // 164: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	91,  // 165: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	77,  // 166: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	136, // 167: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	15,  // 168: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	106, // 169: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	64,  // 170: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	116, // 171: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	65,  // 172: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	65,  // 173: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	68,  // 174: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	116, // 175: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	114, // 176: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	65,  // 177: fanout.catalog.v1.Wave.during:type_name -> fanout.catalog.v1.Gate
-	66,  // 178: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	67,  // 179: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	116, // 180: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	116, // 181: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	5,   // 182: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 183: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	116, // 184: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	72,  // 185: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	63,  // 186: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	78,  // 187: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	82,  // 188: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	115, // 189: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	115, // 190: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	84,  // 191: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	74,  // 192: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	76,  // 193: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	72,  // 194: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	109, // 195: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
-	110, // 196: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
-	5,   // 197: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 198: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	73,  // 199: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	2,   // 200: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	115, // 201: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	74,  // 202: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	115, // 203: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	115, // 204: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	79,  // 205: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	76,  // 206: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	115, // 207: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	115, // 208: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	116, // 209: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	80,  // 210: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	79,  // 211: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	109, // 212: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
-	115, // 213: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	116, // 214: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	116, // 215: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	115, // 216: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	81,  // 217: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 218: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	115, // 219: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	115, // 220: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	116, // 221: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	83,  // 222: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 223: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 224: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
-	109, // 225: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 226: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
-	115, // 227: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
-	115, // 228: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	115, // 229: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	115, // 230: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 231: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	109, // 232: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
-	71,  // 233: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 234: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 235: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	116, // 236: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 237: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 238: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	137, // 239: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 240: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	109, // 241: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
-	116, // 242: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 243: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	115, // 244: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 245: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	115, // 246: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 247: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 248: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	115, // 249: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	115, // 250: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 251: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	115, // 252: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 253: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 254: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 255: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 256: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 257: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 258: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 259: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 260: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	115, // 261: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	115, // 262: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 263: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	115, // 264: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
-	106, // 265: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 266: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 267: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 268: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	109, // 269: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
-	270, // [270:270] is the sub-list for method output_type
-	270, // [270:270] is the sub-list for method input_type
-	270, // [270:270] is the sub-list for extension type_name
-	270, // [270:270] is the sub-list for extension extendee
-	0,   // [0:270] is the sub-list for field type_name
+	127, // 89: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	102, // 90: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	128, // 91: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	108, // 92: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
+	109, // 93: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
+	129, // 94: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	130, // 95: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
+	131, // 96: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
+	71,  // 97: fanout.catalog.v1.Change.admit:type_name -> fanout.catalog.v1.Admission
+	31,  // 98: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	70,  // 99: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	34,  // 100: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	6,   // 101: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	5,   // 102: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 103: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	116, // 104: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	116, // 105: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	38,  // 106: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	116, // 107: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	5,   // 108: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	106, // 109: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	6,   // 110: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	9,   // 111: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	10,  // 112: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	17,  // 113: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 114: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	103, // 115: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	9,   // 116: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	17,  // 117: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 118: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	17,  // 119: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 120: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	19,  // 121: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	28,  // 122: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	5,   // 123: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	116, // 124: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	116, // 125: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	116, // 126: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 127: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	116, // 128: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	6,   // 129: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	28,  // 130: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	10,  // 131: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	72,  // 132: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	70,  // 133: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	97,  // 134: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	76,  // 135: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	107, // 136: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	60,  // 137: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	6,   // 138: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	18,  // 139: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	28,  // 140: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	62,  // 141: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	61,  // 142: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	50,  // 143: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	53,  // 144: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	72,  // 145: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	92,  // 146: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	97,  // 147: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	103, // 148: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	132, // 149: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	133, // 150: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
+	134, // 151: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
+	71,  // 152: fanout.catalog.v1.SnapshotItem.admission:type_name -> fanout.catalog.v1.Admission
+	9,   // 153: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	10,  // 154: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	116, // 155: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	19,  // 156: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 157: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	70,  // 158: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	97,  // 159: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	97,  // 160: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	42,  // 161: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	43,  // 162: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	135, // 163: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	136, // 164: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	94,  // 165: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	76,  // 166: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	92,  // 167: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	78,  // 168: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	137, // 169: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	15,  // 170: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	107, // 171: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	64,  // 172: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	117, // 173: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	65,  // 174: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	65,  // 175: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	68,  // 176: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	117, // 177: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	115, // 178: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	65,  // 179: fanout.catalog.v1.Wave.during:type_name -> fanout.catalog.v1.Gate
+	66,  // 180: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	67,  // 181: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	117, // 182: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	117, // 183: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	5,   // 184: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 185: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	117, // 186: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	116, // 187: fanout.catalog.v1.Admission.at:type_name -> google.protobuf.Timestamp
+	73,  // 188: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	63,  // 189: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	79,  // 190: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	83,  // 191: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	116, // 192: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	116, // 193: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	85,  // 194: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	75,  // 195: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	77,  // 196: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	73,  // 197: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	110, // 198: fanout.catalog.v1.Rollout.why:type_name -> fanout.catalog.v1.Reason
+	111, // 199: fanout.catalog.v1.Rollout.kept:type_name -> fanout.catalog.v1.KeptImage
+	5,   // 200: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 201: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	74,  // 202: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 203: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	116, // 204: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	75,  // 205: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	116, // 206: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	116, // 207: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	80,  // 208: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	77,  // 209: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	116, // 210: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	116, // 211: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	117, // 212: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	81,  // 213: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	80,  // 214: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	110, // 215: fanout.catalog.v1.RolloutWave.why:type_name -> fanout.catalog.v1.Reason
+	116, // 216: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	117, // 217: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	117, // 218: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	116, // 219: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	82,  // 220: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	116, // 221: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	116, // 222: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	116, // 223: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	117, // 224: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	84,  // 225: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 226: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	138, // 227: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	110, // 228: fanout.catalog.v1.RolloutGroup.why:type_name -> fanout.catalog.v1.Reason
+	117, // 229: fanout.catalog.v1.RolloutGroup.soaked:type_name -> google.protobuf.Duration
+	116, // 230: fanout.catalog.v1.RolloutGroup.last_loss:type_name -> google.protobuf.Timestamp
+	116, // 231: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	116, // 232: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	116, // 233: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 234: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	110, // 235: fanout.catalog.v1.RolloutStep.what:type_name -> fanout.catalog.v1.Reason
+	72,  // 236: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	90,  // 237: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	91,  // 238: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	117, // 239: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	89,  // 240: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 241: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	138, // 242: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 243: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	110, // 244: fanout.catalog.v1.ObservedGroup.why:type_name -> fanout.catalog.v1.Reason
+	117, // 245: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	82,  // 246: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	116, // 247: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	92,  // 248: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	116, // 249: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 250: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 251: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	116, // 252: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	116, // 253: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	98,  // 254: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	116, // 255: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	99,  // 256: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	97,  // 257: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	97,  // 258: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	97,  // 259: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	103, // 260: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	104, // 261: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	105, // 262: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 263: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	116, // 264: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	116, // 265: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 266: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	116, // 267: fanout.catalog.v1.Recovery.finished_at:type_name -> google.protobuf.Timestamp
+	107, // 268: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	107, // 269: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 270: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	106, // 271: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	110, // 272: fanout.catalog.v1.Reason.args:type_name -> fanout.catalog.v1.Reason
+	273, // [273:273] is the sub-list for method output_type
+	273, // [273:273] is the sub-list for method input_type
+	273, // [273:273] is the sub-list for extension type_name
+	273, // [273:273] is the sub-list for extension extendee
+	0,   // [0:273] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -12177,6 +12296,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_RestoreAccess)(nil),
 		(*Change_NoteCluster)(nil),
 		(*Change_SetReporterToken)(nil),
+		(*Change_Admit)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[54].OneofWrappers = []any{
@@ -12195,19 +12315,20 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Episode)(nil),
 		(*SnapshotItem_Cluster)(nil),
 		(*SnapshotItem_ReporterToken)(nil),
+		(*SnapshotItem_Admission)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[60].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[91].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[92].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   110,
+			NumMessages:   111,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

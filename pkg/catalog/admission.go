@@ -1,0 +1,193 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/sorted"
+	"github.com/fanout-io/fanout/internal/verifier"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A policy can require verifiers, which are programs at the members of headquarters. A member that has seen a verifier
+// admit an image stores that as an admission. Only records carry images to other sites. So the machine keeps every
+// other image at headquarters by refusing the two changes that give a record a new image: a publish, and the start of
+// a rollout.
+
+const (
+	// maxAdmissions is the number of admissions that headquarters keeps. The loss of an old one changes no record. It
+	// only means that the verifier runs again if the image gets a further tag.
+	maxAdmissions = 20_000
+	// admissionsDroppedAtOnce is the number of the oldest admissions that are dropped when there are too many.
+	admissionsDroppedAtOnce = 1000
+)
+
+// byAdmin is the verifier of an admission that an admin has given in place of all verifiers.
+const byAdmin = ""
+
+func newAdmissions() sorted.Set[*catalogv1.Admission] {
+	return sorted.New(func(a, b *catalogv1.Admission) bool {
+		return cmp.Or(cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Verifier, b.Verifier)) < 0
+	})
+}
+
+// admit stores an admission.
+func (m *Machine) admit(given *catalogv1.Admission) *Refusal {
+	switch {
+	case m.level < feature.Verifiers:
+		return refuse(ErrInvalid, "admissions can't be stored yet: upgrade all members of headquarters first")
+	case !m.isHeadquarters:
+		return refuse(ErrNotHeadquarters, "admissions are kept at headquarters only")
+	case !ValidDigest(given.GetDigest()):
+		return refuse(ErrInvalid, "%s is not a digest", quote(given.GetDigest()))
+	case given.Verifier != byAdmin && !verifier.IsValidName(given.Verifier):
+		return refuse(ErrInvalid, "%s is not the name of a verifier", quote(given.Verifier))
+	}
+	if _, isStored := m.admissions.Get(given); isStored {
+		return refuse(ErrUnchanged, "%s is admitted already", given.Digest)
+	}
+
+	if m.admissions.Len() >= maxAdmissions {
+		m.dropOldestAdmissions()
+	}
+	m.admissions.Set(&catalogv1.Admission{Digest: given.Digest, Verifier: given.Verifier, At: m.now()})
+	return nil
+}
+
+func (m *Machine) dropOldestAdmissions() {
+	// The sort is stable, so all members drop the same admissions if their times are equal.
+	all := m.admissions.Items()
+	slices.SortStableFunc(all, func(a, b *catalogv1.Admission) int { return a.At.AsTime().Compare(b.At.AsTime()) })
+	for _, admission := range all[:admissionsDroppedAtOnce] {
+		m.admissions.Delete(admission)
+	}
+}
+
+// IsAdmitted reports whether the named verifier has admitted an image, or an admin has done so in its place.
+func (s *Snapshot) IsAdmitted(digest, verifierName string) bool {
+	return s.isAdmitted(digest, verifierName)
+}
+
+func (s *state) isAdmitted(digest, verifierName string) bool {
+	_, hasAdmission := s.admissions.Get(&catalogv1.Admission{Digest: digest, Verifier: verifierName})
+	_, hasOverride := s.admissions.Get(&catalogv1.Admission{Digest: digest, Verifier: byAdmin})
+	return hasAdmission || hasOverride
+}
+
+// missingVerdicts returns the verifiers that the policy of a repository requires, and that have not admitted an image.
+func (s *state) missingVerdicts(repository, digest string) (missing []string) {
+	for _, name := range s.policyFor(repository).GetRequire() {
+		if !s.isAdmitted(digest, name) {
+			missing = append(missing, name)
+		}
+	}
+	return missing
+}
+
+// VerifiersToPublish returns the verifiers that must still admit the image of a publish, in the order of the policy.
+func (s *Snapshot) VerifiersToPublish(publish *catalogv1.Publish) []string {
+	return s.verifiersToPublish(publish)
+}
+
+func (s *state) verifiersToPublish(publish *catalogv1.Publish) []string {
+	ref := Ref{publish.GetRepository(), publish.GetTag()}
+	digest := publish.GetTarget().GetDigest()
+	missing := s.missingVerdicts(ref.Repository, digest)
+	if len(missing) == 0 {
+		return nil
+	}
+
+	// A signature travels with the image that it signs. The publisher checks that, since it may have to read manifests.
+	if SignedDigest(ref.Tag) != "" {
+		return nil
+	}
+
+	// The publish of an image that the record has adds referrers or urgency.
+	stored, _ := s.get(ref)
+	if hasDigest(stored, digest) {
+		return nil
+	}
+
+	// Only a person can bring back an earlier image without a verdict. A push of it may be a thief's, who has got the
+	// image out once before the policy existed.
+	isFromPerson := publish.GetOrigin() == ""
+	if isFromPerson && s.wasReleased(ref, digest) {
+		return nil
+	}
+	return missing
+}
+
+// VerifiersToPromote returns the verifiers that must still admit the image of a rollout's item, in the order of the
+// policy of its destination.
+func (s *Snapshot) VerifiersToPromote(item *catalogv1.RolloutItem) []string {
+	return s.verifiersToPromote(item)
+}
+
+func (s *state) verifiersToPromote(item *catalogv1.RolloutItem) []string {
+	digest := item.GetTarget().GetDigest()
+	missing := s.missingVerdicts(item.GetRepository(), digest)
+	if len(missing) == 0 || s.wasReleased(itemRef(item), digest) {
+		return nil
+	}
+	return missing
+}
+
+// wasReleased reports whether a ref has or had an image, so that the change to that image is a rollback or an undo. An
+// image that waits for its first promotion does not count.
+//
+// A pin moves no tag, and only keeps its image. So it is enough if any ref of its repository has or had the image.
+func (s *state) wasReleased(ref Ref, digest string) bool {
+	if PinnedDigest(ref.Tag) != "" {
+		return slices.ContainsFunc(s.recordsOf(ref.Repository), func(rec *catalogv1.Record) bool {
+			return SignedDigest(rec.Tag) == "" && slices.Contains(knownDigests(rec), digest)
+		})
+	}
+
+	// A signature never had a verdict, so its tag can't release anything.
+	if SignedDigest(ref.Tag) != "" {
+		return false
+	}
+	stored, _ := s.get(ref)
+	return slices.Contains(knownDigests(stored), digest) && !isOnlyStaged(stored, digest)
+}
+
+// isOnlyStaged reports whether a record has an image as a staged push, and gives it to no group in another way.
+func isOnlyStaged(rec *catalogv1.Record, digest string) bool {
+	isPromotion := func(l *layer) bool { return l.Rollout != noRollout && l.Target.GetDigest() == digest }
+	isGiven := TagDigest(rec) == digest || slices.ContainsFunc(rec.GetReleases(), isPromotion)
+	return hasDigest(rec, digest) && !isGiven
+}
+
+// refuseWithoutVerdict refuses a change that gives an image to a ref, unless missing, the verifiers that have not
+// admitted the image, is empty.
+func (m *Machine) refuseWithoutVerdict(ref Ref, digest string, missing []string) *Refusal {
+	// A restore can bring the policy to a group with older members, which accept the change. The agent of a newer member
+	// proposes no such change.
+	if len(missing) == 0 || m.level < feature.Verifiers {
+		return nil
+	}
+	return refuse(ErrInvalid, "%s: the policy %s requires the verifier %s, which has not admitted %s yet: try again",
+		ref, m.policyFor(ref.Repository).GetName(), missing[0], digest)
+}
+
+// refuseUnadmitted refuses a new rollout unless the verifiers have admitted all its images.
+func (m *Machine) refuseUnadmitted(rollout *catalogv1.Rollout) *Refusal {
+	for _, item := range rollout.Items {
+		if err := m.refuseWithoutVerdict(itemRef(item), item.Target.Digest, m.verifiersToPromote(item)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// admittedAmong returns the images that lack no verdict in a repository. The history of a record may list only
+// those of the pushes that have lost a conflict, since a rollback to an image in the history needs no verdict.
+func (m *Machine) admittedAmong(repository string, digests []string) []string {
+	if m.level < feature.Verifiers {
+		return digests
+	}
+	return slices.DeleteFunc(slices.Clone(digests), func(digest string) bool {
+		return len(m.missingVerdicts(repository, digest)) > 0
+	})
+}
