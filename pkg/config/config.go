@@ -2,6 +2,8 @@ package config
 
 import (
 	"time"
+
+	"github.com/fanout-io/fanout/internal/verifier"
 )
 
 // ModeShadow is the value of Config.Mode with which the agent only compares and reports, and does not change
@@ -82,6 +84,8 @@ type Config struct {
 	Authority Authority `yaml:"authority"`
 	Trust     Trust     `yaml:"trust"`
 	Access    Access    `yaml:"access"`
+	// Verifiers are the programs that policies can require to admit an image.
+	Verifiers []verifier.Config `yaml:"verifiers"`
 
 	// These keys connect the agent with other systems.
 	Webhook  Webhook  `yaml:"webhook"`

@@ -45,7 +45,7 @@ func TestReference_Keys(t *testing.T) {
 	t.Parallel()
 	defaults, keys := reference(t), surface.YAML(reflect.TypeFor[config.Config]())
 	for key, kind := range keys {
-		if _, listed := defaults[key]; !listed && kind[0] != "object" && !strings.HasSuffix(key, "]") && !strings.HasSuffix(key, "}") && key != "notify" && key != "rollouts.logins" && key != "subscribe.tags.rules" {
+		if _, listed := defaults[key]; !listed && kind[0] != "object" && !strings.HasSuffix(key, "]") && !strings.HasSuffix(key, "}") && key != "notify" && key != "verifiers" && key != "rollouts.logins" && key != "subscribe.tags.rules" {
 			t.Errorf("docs/configuration.md lacks %s", key)
 		}
 	}

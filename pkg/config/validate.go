@@ -183,6 +183,7 @@ func (c *Config) validate(v *validator) {
 	c.validateNotify(v)
 	c.validateChecks(v)
 	c.validateLogins(v)
+	c.validateVerifiers(v)
 	c.validateWebhook(v)
 
 	for i, name := range c.HTTP.Hosts.List() {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/verifier"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
@@ -31,6 +33,10 @@ func Checksums(c *config.Config) map[string]string {
 	}
 	if !c.Witness() { // a witness only votes, and has no registry
 		v.addRegistry(c)
+	}
+	// A standby has no registry, but needs the verifiers after a takeover.
+	if c.Headquarters() && (!c.Witness() || c.Raft.Standby) {
+		v.addVerifiers(c.Verifiers)
 	}
 
 	sums := map[string]string{}
@@ -120,6 +126,55 @@ func (v linesByKey) addHeadquarters(c *config.Config) {
 	if hasCA {
 		v.add("authority.lifetime", c.Authority.Lifetime.String())
 	}
+}
+
+// addVerifiers adds a line for each verifier, with its name and its command. A file counts by its content, since
+// members must use equal keys and scripts, wherever they keep them.
+func (v linesByKey) addVerifiers(verifiers []verifier.Config) {
+	var lines []string
+	for _, entry := range verifiers {
+		words := []string{entry.Name, programWord(entry.Command[0])}
+		for _, arg := range entry.Command[1:] {
+			words = append(words, argumentWord(arg))
+		}
+		lines = append(lines, fmt.Sprintf("%q", words))
+	}
+
+	slices.Sort(lines)
+	v["verifiers"] = lines
+}
+
+// programWord returns the checksum of a script, and the name of any other program. Members may have different
+// versions of a program, or builds for different processors.
+func programWord(path string) string {
+	if content := readSmallFile(path); strings.HasPrefix(content, "#!") {
+		return Checksum(content)
+	}
+	return filepath.Base(path)
+}
+
+// argumentWord replaces the path in an argument such as PATH or --key=PATH by the checksum of that file. It returns
+// other arguments as they are.
+func argumentWord(arg string) string {
+	option, path, hasValue := strings.Cut(arg, "=")
+	if !hasValue {
+		option, path = "", arg
+	}
+
+	if content := readSmallFile(path); content != "" {
+		return option + "=" + Checksum(content)
+	}
+	return arg
+}
+
+// readSmallFile returns the content of the regular file at an absolute path, or "" if there is none or it is large.
+func readSmallFile(path string) string {
+	info, err := os.Stat(path)
+	if err != nil || !filepath.IsAbs(path) || !info.Mode().IsRegular() {
+		return ""
+	}
+	content, _ := files.ReadFile(path)
+	return string(content)
 }
 
 // addRegistry adds the keys that only a member with a registry uses.
