@@ -39,6 +39,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/traffic"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/seed"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
@@ -204,6 +205,7 @@ type Agent struct {
 	holds           *holds.Reconciler
 	collection      *holds.Collection
 	countCollection func(*telemetry.Events, registry.Collection, error)
+	admission       *admission.Checker
 	publisher       *publish.Publisher
 	monitor         *reconciler.Monitor
 	missing         *reconciler.Missing

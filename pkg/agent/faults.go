@@ -14,13 +14,14 @@ import (
 const faultRepeatInterval = time.Hour
 
 // watchFaults logs the faults, which are settings that can't do what their author meant. It logs each fault
-// when it appears, and then regularly until it is corrected. After a correction it retries the unpublished
-// pushes, which may have waited for that correction. It runs until ctx ends.
+// when it appears, and then regularly until it is corrected. After a correction, and after any change of the
+// policies, it retries the unpublished pushes, which may have waited for that. It runs until ctx ends.
 func (a *Agent) watchFaults(ctx context.Context) {
 	changed, stop := a.Node.Watch()
 	defer stop()
 
 	var previous []faults.Fault
+	policies := a.faults.Policies()
 	loggedAt := time.Now()
 	for {
 		current := a.faults.All()
@@ -40,7 +41,10 @@ func (a *Agent) watchFaults(ctx context.Context) {
 		for _, f := range corrected {
 			a.Logger.Info("a faulty setting was corrected", "reason", f.Text)
 		}
-		if len(corrected) > 0 {
+
+		previousPolicies := policies
+		policies = a.faults.Policies()
+		if len(corrected) > 0 || policies != previousPolicies {
 			a.requeueUnpublished()
 		}
 

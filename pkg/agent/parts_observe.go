@@ -94,6 +94,7 @@ func (a *Agent) buildReports() error {
 		Node:        a.member,
 		Fetcher:     a.sites.Fetcher,
 		Publisher:   a.publisher,
+		Admission:   a.admission,
 		Desired:     a.desired,
 		Refs:        a.refs,
 		Checks:      a.Checks,

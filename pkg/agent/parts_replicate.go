@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
@@ -35,6 +36,7 @@ func (a *Agent) buildReplicate() error {
 	a.buildDeliverer()
 	a.buildAuditor()
 	a.buildHolds()
+	a.buildAdmission()
 	if err := errors.Join(a.openPublisher(), a.deliverer.LoadSkipped()); err != nil {
 		return err
 	}
@@ -268,6 +270,25 @@ func (a *Agent) buildHolds() {
 	}
 }
 
+// buildAdmission creates the part that runs the verifiers.
+func (a *Agent) buildAdmission() {
+	deps := admission.Deps{
+		Config:  a.Config,
+		Env:     a.env,
+		Node:    a.member,
+		Members: admission.Members{Registries: a.desired.Registries, Ask: a.router.FirstPublishAnswer},
+		Wake:    a.queue.Add,
+		Report:  a.reportDue,
+		Events:  a.Events,
+		Logger:  a.Logger,
+	}
+	// The field is an interface, so a nil pointer in it would not equal nil.
+	if a.registry != nil {
+		deps.Registry = a.registry
+	}
+	a.admission = admission.New(deps)
+}
+
 // openPublisher creates the publisher, which writes the changes of the registry to the catalog.
 func (a *Agent) openPublisher() (err error) {
 	a.publisher, err = publish.Open(publish.Deps{
@@ -284,6 +305,7 @@ func (a *Agent) openPublisher() (err error) {
 		Deliverer:  a.deliverer,
 		Queue:      a.queue,
 		Policies:   a.faults.Policies,
+		Admission:  a.admission,
 		Promotions: a.promotions,
 		// The publisher must distinguish a copy that awaits its purge from a new push of the same image. Only
 		// the purger, which is created later, knows whether it has already removed the image at this site.

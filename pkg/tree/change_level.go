@@ -32,6 +32,9 @@ func (l *leadership) checkChangeLevel(change *catalogv1.Change) error {
 	if change.GetApplySettings() != nil && l.node.Catalog().Level() < feature.ApplySettings {
 		return refused("settings can't be changed in one step yet: upgrade all members of %s first", l.node.cfg.Group)
 	}
+	if change.GetAdmit() != nil && l.node.Catalog().Level() < feature.Verifiers {
+		return refused("admissions can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
+	}
 	if change.GetSetPullAccess() != nil && l.node.Catalog().Level() < feature.PullAccounts {
 		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.node.cfg.Group)
 	}

@@ -132,6 +132,10 @@ type Config struct {
 	// may be nil.
 	OnParent func(parent, peer string, fallback bool, why string)
 
+	// Verifiers are the names of the verifiers in this member's configuration. If a restored catalog has no policy
+	// that requires one of them, that policy may be lost, so pushes wait for a person.
+	Verifiers []string
+
 	// Trust configures signed records. With the zero value, nothing is signed or verified.
 	Trust Trust
 	// Manifests has the manifests that are sent to children together with records. If it is nil, no manifests

@@ -205,7 +205,7 @@ func isForwardable(c *catalogv1.Change) bool {
 		*catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken, *catalogv1.Change_UseToken,
 		*catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority, *catalogv1.Change_SetPlan,
 		*catalogv1.Change_AddFreezeException, *catalogv1.Change_SetBudgets, *catalogv1.Change_SetRateOverride,
-		*catalogv1.Change_SetGroupConfigs, *catalogv1.Change_ApplySettings:
+		*catalogv1.Change_SetGroupConfigs, *catalogv1.Change_ApplySettings, *catalogv1.Change_Admit:
 		return true
 	}
 	return false

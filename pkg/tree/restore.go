@@ -209,6 +209,12 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 		FormerAddresses: formerAddresses,
 	}
 
+	// The records do not show that a policy has required a verifier, but the configuration does.
+	isUnused := func(name string) bool { return !requiresVerifier(saved, name) && !requiresVerifier(n.Catalog(), name) }
+	if slices.ContainsFunc(n.cfg.Verifiers, isUnused) {
+		state.Held = []string{"**"} // the pattern for all repositories
+	}
+
 	// If the catalog was saved at headquarters, its members are the former headquarters. Store their
 	// addresses, because the restore must not finish while the former headquarters still answers.
 	if saved.Founded() {
@@ -220,6 +226,11 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	}
 	state.FormerAddresses = slices.Compact(slices.Sorted(slices.Values(state.FormerAddresses)))
 	return state
+}
+
+// requiresVerifier reports whether any policy of a catalog requires the named verifier.
+func requiresVerifier(snap *catalog.Snapshot, name string) bool {
+	return slices.ContainsFunc(snap.Policies(), func(p *catalogv1.Policy) bool { return slices.Contains(p.GetRequire(), name) })
 }
 
 // unreplacedAddresses returns the addresses of the former headquarters if no group has followed its successor yet,

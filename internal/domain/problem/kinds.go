@@ -96,6 +96,16 @@ var kinds = map[string]Kind{
 		Consequence:  sentence.New("effect-notify", "People may miss problems and rollouts."),
 	},
 
+	cause.VerifierFails: {
+		StatusHasFix: true,
+		Consequence:  sentence.New("effect-verifier", "Images that need its verdict stay at headquarters."),
+	},
+	cause.VerifierRefuses: {
+		Severity:     Decision,
+		StatusHasFix: true,
+		Consequence:  sentence.New("effect-refused", "The image stays at headquarters."),
+	},
+
 	cause.RollbackIncomplete: {Severity: Decision, Consequence: effectBadReleaseStays},
 	cause.RollbackKept:       {Severity: Decision, Consequence: effectBadReleaseStays},
 	cause.RollbackStillRuns:  {Severity: Decision, Consequence: effectBadReleaseStays},

@@ -117,7 +117,11 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 	}
 
 	for _, t := range s.GetOtherTroubles() {
-		out = append(out, conditionProblem(t))
+		p := conditionProblem(t)
+		if mayAwaitSignature(p, now) {
+			p.Severity = Advice
+		}
+		out = append(out, p)
 	}
 	out = slices.Concat(out,
 		ownExpiryProblems(s, group, now),
@@ -132,6 +136,18 @@ func OfSite(s *site, group string, now *time.Time) (out []Problem) {
 		out[i] = p.withKindDefaults()
 	}
 	return out
+}
+
+// signatureTolerance is how long a verifier may refuse pushes before that needs a person. A pipeline signs an image
+// after its push, so most images are refused for a moment.
+const signatureTolerance = 5 * time.Minute
+
+// mayAwaitSignature reports whether a problem is a verifier's refusal that has begun only recently. now may be nil.
+func mayAwaitSignature(p Problem, now *time.Time) bool {
+	if p.Cause != cause.VerifierRefuses || p.Since == nil || now == nil {
+		return false
+	}
+	return now.Sub(*p.Since) < signatureTolerance
 }
 
 // conditionProblem converts a reported condition to a problem. The caller must set the subject.

@@ -88,6 +88,9 @@ const (
 	RateLimited         = "rate-limited"
 	RegistryBusy        = "registry-busy"
 	RegistryError       = "registry-error"
+	VerifierRefuses     = "verifier-refuses"
+	VerifierFails       = "verifier-fails"
+	VerifierRuns        = "verifier-runs"
 )
 
 // outages lists the exact causes that concern a registry as a whole, and not the image whose delivery has

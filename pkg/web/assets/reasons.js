@@ -60,6 +60,8 @@ const zh = {
   "PullAccountChanged": "拉取账号已更改",
   "PullRefused": "拉取被拒绝",
   "Published": "已发布",
+  "Admitted": "已放行",
+  "Refused": "被校验器拒绝",
   "PushOverwritten": "推送被覆盖",
   "RateOverridden": "速率已临时调整",
   "RateOverrideEnded": "临时调速已结束",

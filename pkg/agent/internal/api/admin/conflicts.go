@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -225,10 +226,12 @@ func wasWinner(conflicts []*catalogv1.Conflict, digest string) bool {
 func (s *RecordHandlers) proposeSettlement(
 	ctx context.Context, ref catalog.Ref, change *catalogv1.Publish, traceparent, actor string,
 ) (*catalogv1.Record, error) {
+	began := time.Now()
 	published, err := s.Tracer.TracePublish(ctx, telemetry.SpanSettle, ref, traceparent, actor,
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Publisher.ProposePublish(ctx, change, actor)
 		})
+	err = s.Publisher.Admission.Resolve(ctx, err, began, actor)
 	switch {
 	case errors.Is(err, causes.ErrChanged):
 		return nil, causes.ErrChanged

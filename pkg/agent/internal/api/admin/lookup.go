@@ -42,10 +42,14 @@ const lookupInterval = 50 * time.Millisecond
 var unpublishedActions = []reconcile.Action{reconcile.Publish, reconcile.Conflict, reconcile.Report, reconcile.Foreign}
 
 // answerLookup answers a lookup from another member. If the request has subjects, which are digests of
-// manifests, it asks for their referrers (such as signatures) and not for a push.
+// manifests, it asks for their referrers (such as signatures) and not for a push. With the field Verify, it asks for
+// verdicts.
 func (s *PublishHandlers) answerLookup(
 	ctx context.Context, req *adminv1.PublishRequest,
 ) (*adminv1.PublishResponse, error) {
+	if req.GetVerify() != nil {
+		return s.verifyHere(ctx, req)
+	}
 	if len(req.GetSubjects()) > 0 {
 		return s.lookUpReferrers(ctx, req)
 	}

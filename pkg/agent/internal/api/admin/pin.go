@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
@@ -26,7 +27,10 @@ func (s *PublishHandlers) pin(
 		return s.pinIDs(ctx, pinRequest, req.GetImageIds(), out.Send)
 	}
 
-	rec, _, err := pinRequest.Pin(ctx, ref)
+	rec, err := untilAdmitted(ctx, req, ref, out.Send, func() (*catalogv1.Record, error) {
+		rec, _, err := pinRequest.Pin(ctx, ref)
+		return rec, err
+	})
 	if err != nil {
 		return err
 	}

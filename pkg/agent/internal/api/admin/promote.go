@@ -193,6 +193,9 @@ func (s *RolloutHandlers) startNewRollout(
 	if err := checkMayEnd(ctx, superseded); err != nil {
 		return nil, err
 	}
+	if err := s.verifyItems(ctx, items, actor); err != nil {
+		return nil, err
+	}
 	reporterWarnings, err := planner.CheckReporters(ctx, plan, items)
 	if err != nil {
 		return nil, err

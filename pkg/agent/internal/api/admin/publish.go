@@ -217,7 +217,9 @@ func (s *PublishHandlers) publishTag(
 
 	// Publish from this member's registry. If it has no complete new push, ask the other members.
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
-	rec, err := s.publishAfterScan(ctx, req, ref, actor, stream.Send)
+	rec, err := untilAdmitted(ctx, req, ref, stream.Send, func() (*catalogv1.Record, error) {
+		return s.publishAfterScan(ctx, req, ref, actor, stream.Send)
+	})
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
@@ -299,8 +301,10 @@ func (s *PublishHandlers) PublishHere(
 		return nil, errNothingNew
 	}
 
+	began := time.Now()
 	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
-		return s.tryPublishHere(ctx, ref, want, actor)
+		rec, err := s.tryPublishHere(ctx, ref, want, actor)
+		return rec, s.Publisher.Admission.Resolve(ctx, err, began, actor)
 	})
 	if errors.Is(err, errNothingNew) {
 		return nil, err

@@ -71,6 +71,9 @@ var widerCauses = map[string]string{
 	"transfer-stalls":              cause.SourceSilent,
 	"spool-full":                   cause.DiskFull,
 	"upload-lost":                  "registry-refuses",
+	cause.VerifierRefuses:          cause.RefusedByCatalog,
+	cause.VerifierFails:            cause.RefusedByCatalog,
+	cause.VerifierRuns:             cause.RefusedByCatalog,
 }
 
 // IsPullRule reports whether an explanation means that a rule of the registry refuses pulls of an image, for
@@ -93,6 +96,7 @@ func PullRuleRefusal(summary, fix string) *treev1.Trouble {
 //   - {there} is the name of the repository in the site's registry.
 //   - {figures} and {said} are optional details in parentheses: sizes, or a quote of the error.
 //   - {certified} is the server that presented a certificate.
+//   - {image} is an image by its short digest, and {exactRef} by its tag and its whole digest.
 //   - {lacks} is the amount of missing disk space.
 //   - {silent}, {failing}, {older} and {source} are sites that were asked for content.
 //
@@ -363,6 +367,16 @@ var All = []Cause{
 	{"refused-by-root", either(wraps(tree.ErrRefused), wraps(tree.ErrRubbish), wraps(tree.ErrRemoved)),
 		"the root of {group} refuses this site",
 		"run fanoutctl doctor at {site}"},
+	{cause.VerifierRefuses, hasVerdictState(Refused),
+		"the verifier {verifier} refuses {image}{figures}",
+		"sign or fix the image, or push the previous one again; an admin can admit it with " +
+			"fanoutctl publish {exactRef} --admit REASON"},
+	{cause.VerifierFails, hasVerdictState(Failed),
+		"the verifier {verifier} gives no verdict at {site}{figures}",
+		"correct the program of {verifier}, or its entry under verifiers in the configuration of {site} and restart its agent"},
+	{cause.VerifierRuns, hasVerdictState(Running),
+		"the verifier {verifier} is still checking {image}",
+		"wait for its verdict, and try again"},
 	{"policy-faulty", hasType[*PolicyError],
 		"a policy that seems to be meant for {repository} has a fault, so pushes to it wait",
 		"correct the policy that fanoutctl doctor names at headquarters, and apply it again"},

@@ -264,6 +264,7 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 func (x *Explainer) addDetails(vals values, c Cause, err error) {
 	x.addRegistryDetails(vals, err)
 	addSourceDetails(vals, err)
+	addVerdictDetails(vals, err)
 	x.addFigures(vals, c, err)
 
 	if strings.Contains(c.summary, "{said}") {

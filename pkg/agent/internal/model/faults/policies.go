@@ -145,9 +145,15 @@ func isStricter(p, other *catalogv1.Policy) bool {
 	return restrictsPushesMore(p, other) || restrictsPromotionsMore(p, other) || restrictsFreezesMore(p, other)
 }
 
-// restrictsPushesMore reports whether p stages pushes, and other does not. other may be nil.
+// restrictsPushesMore reports whether p stages pushes or requires a verifier, and other does not. other may be nil.
 func restrictsPushesMore(p, other *catalogv1.Policy) bool {
-	return p.GetDelivery() == catalog.DeliveryStaged && other.GetDelivery() != catalog.DeliveryStaged
+	addsStaging := p.GetDelivery() == catalog.DeliveryStaged && other.GetDelivery() != catalog.DeliveryStaged
+	return addsStaging || addsVerifier(p, other)
+}
+
+// addsVerifier reports whether p requires a verifier that other does not require. other may be nil.
+func addsVerifier(p, other *catalogv1.Policy) bool {
+	return slices.ContainsFunc(p.GetRequire(), func(name string) bool { return !slices.Contains(other.GetRequire(), name) })
 }
 
 // restrictsPromotionsMore reports whether p has a rule for promotions that other lacks. other may be nil.
@@ -155,7 +161,8 @@ func restrictsPromotionsMore(p, other *catalogv1.Policy) bool {
 	addsRule := func(rule, otherRule string) bool { return rule != "" && otherRule == "" }
 	return addsRule(p.GetApproval(), other.GetApproval()) ||
 		addsRule(p.GetRolledBack(), other.GetRolledBack()) ||
-		addsRule(p.GetPlan(), other.GetPlan())
+		addsRule(p.GetPlan(), other.GetPlan()) ||
+		addsVerifier(p, other)
 }
 
 // restrictsFreezesMore reports whether p allows only shorter freezes than other. other may be nil.
@@ -221,7 +228,7 @@ func (ps *Policies) hasFault(name string, f policyFault) bool {
 }
 
 // FaultStoppingPush returns the fault that makes a push to a repository wait, or "" if there is none. A push waits if
-// it would reach all groups at once, although a faulty policy was probably meant to stage it.
+// a faulty policy was probably meant to stage it, or to require a verifier.
 func (ps *Policies) FaultStoppingPush(repository string) string {
 	return ps.blockingFault(repository, restrictsPushesMore)
 }

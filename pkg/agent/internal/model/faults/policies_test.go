@@ -7,13 +7,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// policies reads lines of the form "NAME cascade|staged|approval PATTERN…".
+// policies reads lines of the form "NAME cascade|staged|approval|signed PATTERN…".
 func policies(lines ...string) (list []*catalogv1.Policy) {
 	for _, line := range lines {
 		words := strings.Fields(line)
 		p := &catalogv1.Policy{Name: words[0], Delivery: words[1], Repositories: words[2:]}
 		if p.Delivery == "approval" {
 			p.Delivery, p.Approval = "staged", "required"
+		}
+		if p.Delivery == "signed" {
+			p.Delivery, p.Require = "cascade", []string{"signed"}
 		}
 		list = append(list, p)
 	}
@@ -70,5 +73,17 @@ func TestPolicies_Stops(t *testing.T) {
 		if got := [2]bool{ps.FaultStoppingPush(repository) != "", ps.FaultStoppingPromotion(repository) != ""}; got != want {
 			t.Errorf("%s: pushes and promotions are stopped: %v; want %v", repository, got, want)
 		}
+	}
+}
+
+func TestPolicies_HiddenVerifier(t *testing.T) {
+	hidden := OfPolicies(policies("apps cascade app/**", "pay signed app/pay other/**"))
+	if hidden.FaultStoppingPush("app/pay") == "" || hidden.FaultStoppingPromotion("app/pay") == "" {
+		t.Error("app/pay gets images without the verifier that was meant for it")
+	}
+
+	list := policies("pay staged {app,bank}/pay", "lab cascade lab/**", "shop signed app/shop", "apps signed app/**")
+	if got := unverifiedExceptions(list); len(got) != 1 || !strings.Contains(got[0], "policy pay comes before policy apps") {
+		t.Errorf("the warnings are %q", got)
 	}
 }

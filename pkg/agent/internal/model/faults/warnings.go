@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -289,7 +290,46 @@ func (f Fabric) Policies() []string {
 			return f.repositoryPatternWarning(repoPattern, takenBy)
 		})
 	}
+	return append(w, unverifiedExceptions(f.snap.Policies())...)
+}
+
+// unverifiedExceptions returns a warning for each policy that takes repositories from a later one, and lacks a
+// verifier of that one. Its author may think that both policies apply.
+func unverifiedExceptions(policies []*catalogv1.Policy) (w warnings) {
+	for i, later := range policies {
+		for _, earlier := range policies[:i] {
+			if !addsVerifier(later, earlier) || !shareRepositories(earlier, later) {
+				continue
+			}
+			if len(w) == maxNamesInFault {
+				return w
+			}
+			w = append(w, fmt.Sprintf("policy %s comes before policy %s, so its repositories do not require %s; "+
+				"unless you mean that, add require to it", earlier.GetName(), later.GetName(), strings.Join(later.GetRequire(), " and ")))
+		}
+	}
 	return w
+}
+
+// alternativesOf returns the valid patterns of a policy, with lists such as {a,b} expanded.
+func alternativesOf(policy *catalogv1.Policy) (patterns []string) {
+	for _, text := range policy.GetRepositories() {
+		if pattern.Repositories.Check(text) == nil {
+			patterns = append(patterns, pattern.Alternatives(text)...)
+		}
+	}
+	return patterns
+}
+
+// shareRepositories reports whether a repository can match both policies.
+func shareRepositories(a, b *catalogv1.Policy) bool {
+	others := alternativesOf(b)
+	for _, x := range alternativesOf(a) {
+		if slices.ContainsFunc(others, func(y string) bool { return pattern.Overlap(x, y) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // isEverything reports whether a pattern matches all names. Such a pattern marks a default policy. Earlier

@@ -148,8 +148,15 @@ func (r *Redactor) redactDocument(doc any) any {
 	case string:
 		return r.Text(doc)
 	case []any:
+		// In the command of a verifier, a secret follows its flag as the next item.
+		followsSecretFlag := false
 		for i, item := range doc {
 			doc[i] = r.redactDocument(item)
+			if followsSecretFlag {
+				doc[i] = redacted
+			}
+			text, _ := item.(string)
+			followsSecretFlag = strings.HasPrefix(text, "-") && secretKeyPattern.MatchString(text)
 		}
 	case map[string]any:
 		for key, value := range doc {

@@ -68,6 +68,7 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	r.addMembership(&c)
 	r.addStorage(&c)
 	r.addDeliveries(&c, h, pending)
+	r.addVerifierFailure(&c)
 	r.addUploadFailure(&c)
 	r.addSurroundings(&c)
 	for _, t := range r.Boot.Notices() {
@@ -92,6 +93,13 @@ func (r *Health) addDeliveries(c *conditions, h *treev1.SiteHealth, pending *Tal
 	r.addSettings(c)
 	r.addFailures(c, h, pending)
 	r.addDecisions(c, pending)
+}
+
+// addVerifierFailure adds a condition if a verifier does not work, also while no push waits for it.
+func (r *Health) addVerifierFailure(c *conditions) {
+	if err := r.Admission.Failure(); err != nil {
+		c.add(r.Explainer.ExplainWithError(err))
+	}
 }
 
 // addSurroundings adds the conditions that concern the load balancer, the clock, the notifications and the backups.

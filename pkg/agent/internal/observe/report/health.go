@@ -25,6 +25,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -75,6 +76,7 @@ type Health struct {
 	Boot      *boot.Loader
 	Fetcher   *transfer.Fetcher
 	Publisher *publish.Publisher
+	Admission *admission.Checker
 	Desired   *desired.View
 	Refs      *refs.Table
 	Checks    *local.Checks

@@ -134,9 +134,10 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 	}
 
 	// Try again whenever the record has changed during the attempt.
+	began := time.Now()
 	rec, err = reconciler.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
 		rec, outcome, err = r.tryPin(ctx, ref)
-		return rec, err
+		return rec, r.Publisher.Admission.Resolve(ctx, err, began, r.actor)
 	})
 
 	if err == nil {

@@ -315,12 +315,14 @@ func (pl *Planner) publishPushes(ctx context.Context, pushes map[catalog.Ref]*ne
 	for ref, push := range pushes {
 		g.Go(func() error {
 			if err := pl.Publish(gctx, push.site, ref, actor); err != nil {
-				code := status.Code(err)
-				if code == codes.Unknown {
-					code = codes.FailedPrecondition
+				// The details of the status stay, since they have the cause and the fix.
+				failure := status.Convert(err).Proto()
+				if status.Code(err) == codes.Unknown {
+					failure.Code = int32(codes.FailedPrecondition)
 				}
-				return status.Errorf(code, "%s was pushed at %s as %s and can't be published: %s",
+				failure.Message = fmt.Sprintf("%s was pushed at %s as %s and can't be published: %s",
 					ref, push.site, push.GetDigest(), wording.Of(err))
+				return status.ErrorProto(failure)
 			}
 			return nil
 		})

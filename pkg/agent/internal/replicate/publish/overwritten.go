@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -33,13 +34,7 @@ func (p *Publisher) RecoverOverwritten(
 	case reconcile.Publish:
 		return p.republish(ctx, ref, rec, observed, push)
 	case reconcile.Conflict:
-		if err := p.recordLosingPush(ctx, ref, rec, push, verdict.Reason); err != nil {
-			return false, err
-		}
-		p.Refs.ForgetPush(ref, push.Digest)
-		// The agent still waits for the registry to serve the push, and would report it as unpublished. Noting
-		// the push as served ends that wait.
-		p.Announced.NoteServed(queue.KeyOf(ref), push.Digest, time.Now())
+		return false, p.listOverwritten(ctx, ref, rec, push, verdict.Reason)
 	}
 	return false, nil
 }
@@ -58,6 +53,11 @@ func (p *Publisher) republish(
 	}
 	if err != nil {
 		return false, err
+	}
+
+	// The proposal below has no origin, so it would count as the decision of a person.
+	if err := p.checkPushAdmitted(ctx, ref, push.Digest); err != nil {
+		return false, p.listIfUnadmitted(ctx, ref, rec, push, err)
 	}
 	referrers, err := p.FindReferrers(ctx, ref, closure.Manifests, nil /* known */, p.ReferrersLeft(ref, push.Digest))
 	if err != nil {
@@ -82,6 +82,29 @@ func (p *Publisher) republish(
 	p.Events.Normal("Published", ref.String(), push.Digest+", pushed here during another delivery")
 	p.Queue.Add(queue.KeyOf(ref))
 	return true, nil
+}
+
+// listIfUnadmitted handles the error of the verdict on an overwritten push. No tag has the image, so nobody could end
+// its wait by pushing another. So a push that is not admitted is listed as a conflict, for a person to decide.
+func (p *Publisher) listIfUnadmitted(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, push refs.Push, err error) error {
+	_, isRunning := admission.IsRunning(err)
+	isFinal := errors.As(err, new(*causes.VerdictError)) || errors.As(err, new(*causes.SubjectError))
+	if isRunning || !isFinal {
+		return err
+	}
+	return p.listOverwritten(ctx, ref, rec, push, "a delivery has overwritten the push before it was admitted")
+}
+
+// listOverwritten lists an overwritten push as a conflict.
+func (p *Publisher) listOverwritten(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, push refs.Push, reason string) error {
+	if err := p.recordLosingPush(ctx, ref, rec, push, reason); err != nil {
+		return err
+	}
+	p.Refs.ForgetPush(ref, push.Digest)
+	// The agent still waits for the registry to serve the push, and would report it as unpublished. Noting
+	// the push as served ends that wait.
+	p.Announced.NoteServed(queue.KeyOf(ref), push.Digest, time.Now())
+	return nil
 }
 
 // HasOverwrittenPush reports whether RecoverOverwritten has something to do. It makes no request to the

@@ -66,8 +66,8 @@ func (p *Publisher) Publish(
 	if err := p.noteIfSkipped(ref, rec, published); err != nil {
 		return published, err
 	}
-	if !referrers.LeftOut.IsEmpty() {
-		// Some referrers could not be published. Queue the ref, so that a worker reports them.
+	// A worker reports the referrers that could not be published, and ends the report of an earlier failure.
+	if !referrers.LeftOut.IsEmpty() || p.Refs.Unpublished(ref).GetAttempts() > 0 {
 		p.Queue.Add(queue.KeyOf(ref))
 	}
 
@@ -205,6 +205,9 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 			return nil, err
 		}
 	}
+	if err := p.checkAdmitted(ctx, push); err != nil {
+		return nil, err
+	}
 
 	if p.Desired.Catalog().Level() >= feature.Lifecycle {
 		// Children lists the manifests below the target, and only newer catalogs store it. Manifests returns the
@@ -220,7 +223,7 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 }
 
 // checkPolicyFault refuses a new image while a policy of its repository is faulty, because the policy may have
-// been meant to stage the image.
+// been meant to stage the image, or to require a verifier.
 func (p *Publisher) checkPolicyFault(ref catalog.Ref, digest string) error {
 	fault := p.Policies().FaultStoppingPush(ref.Repository)
 	if fault == "" {

@@ -15,11 +15,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -77,6 +79,8 @@ type Deps struct {
 
 	// Policies returns the faults of the current policies.
 	Policies func() *faults.Policies
+	// Admission gets the verdicts that the policies require.
+	Admission *admission.Checker
 	// Promotions finds the images that were promoted from one repository into another.
 	Promotions *desired.Promotions
 	// HasRemoved reports whether this site has carried out the purge of an image.
@@ -107,6 +111,8 @@ type Publisher struct {
 	pushedReferrers pushedReferrers
 	// referrerChanges has the repositories in which referrers have recently changed.
 	referrerChanges referrerChanges
+	// waitingSignatures is the set of the tags of signatures that wait for their subjects.
+	waitingSignatures lru.Cache[catalog.Ref, struct{}]
 	// proposing has a lock for each ref. Publish holds it from the proposal until the result is stored.
 	proposing wait.Locks
 	// lastHighest caches the last result of isHighestUndated.
@@ -115,7 +121,11 @@ type Publisher struct {
 
 // Open returns a Publisher. It reads from the store when an earlier process last accepted a webhook.
 func Open(deps Deps) (*Publisher, error) {
-	p := &Publisher{Deps: deps, Announced: newAnnouncements()}
+	p := &Publisher{
+		Deps:              deps,
+		Announced:         newAnnouncements(),
+		waitingSignatures: lru.New[catalog.Ref, struct{}](maxWaitingSignatures),
+	}
 	err := p.Store.ReadValue(acceptedKey, &p.Webhooks.Stored)
 	p.Webhooks.acceptedAt = p.Webhooks.Stored
 	return p, err

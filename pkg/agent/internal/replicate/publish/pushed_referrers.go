@@ -99,6 +99,7 @@ func (p *Publisher) handleChangedSubject(ctx context.Context, repo, subject, ref
 	// The change is noted before the catalog is read, so that it is not missed for a record that arrives just
 	// now: see own_records.go.
 	p.referrerChanges.note(repo)
+	p.Admission.NoteReferrers(repo, subject)
 
 	for rec := range p.Desired.Catalog().Repository(repo) {
 		if catalog.Tombstone(rec) || p.isDelivering(rec, referrer) {

@@ -36,7 +36,7 @@ func (p *Publisher) PublishPush(
 	if err == nil && pushed.IsZero() {
 		p.noteMissedPush() // no notification has reported this push
 	}
-	return p.endAttempt(ref, rec, observed, err)
+	return p.leaveUnadmitted(ctx, ref, rec, observed, p.endAttempt(ref, rec, observed, err))
 }
 
 // endAttempt ends an attempt to publish a push or a deletion, given its error. After a success, the change is

@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -59,6 +60,11 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 		return
 	}
 
+	if causes.IsVerifierRefusal(failure.Cause) {
+		r.reportRefusedPush(ref, failure)
+		return
+	}
+
 	r.logFailure(key, failure, wait)
 	r.Counts.Failed(failure.Cause.GetCause())
 	r.Events.Add("Warning", "Failed", ref.String(), failure.Cause.GetSummary(), wording.Error(failure.Err))
@@ -71,6 +77,17 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	if causes.SuggestsNoStorage(failure.Cause) {
 		r.Refused.Set()
 	}
+}
+
+// reportRefusedPush does the work of Failed for a push that a verifier refuses. That is the verifier's job, and so no
+// failure of this site. An event is added only when the reason changes.
+func (r *Reporter) reportRefusedPush(ref catalog.Ref, failure refs.Failure) {
+	summary := failure.Cause.GetSummary()
+	if r.Refs.Unpublished(ref).GetTrouble().GetSummary() != summary {
+		r.Events.Warning("Refused", ref.String(), summary)
+		r.Logger.Info("a verifier refuses a push", "ref", ref.String(), "reason", summary)
+	}
+	r.Refs.Fail(ref, failure)
 }
 
 // withDiskDetails adds what is known about the disks to an error that they may have caused.

@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -19,6 +20,9 @@ const (
 	memberPollInterval = 5 * time.Second
 	// registryPollInterval is the longest time between two attempts at a registry that refuses all work.
 	registryPollInterval = 30 * time.Second
+
+	// verdictTimeout is how long a ref waits for a verifier before it asks again.
+	verdictTimeout = 15 * time.Second
 
 	// While the link or the registry does not work, only a few refs test it, and the others wait to be woken. After
 	// linkTimeout or registryTimeout, a waiting ref makes its own attempt in any case.
@@ -55,6 +59,11 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 		return queue.Result{Wait: waitErr.For, After: waitErr.After}
 	}
 
+	// The end of a verifier's run wakes the ref.
+	if _, isRunning := admission.IsRunning(err); isRunning {
+		return queue.Result{Wait: queue.Timeout, After: verdictTimeout}
+	}
+
 	// A budget has stopped the link over which the content must come.
 	if stop, ok := transfer.StopOf(err); ok {
 		cause := causes.Stopped(stop)
@@ -80,6 +89,11 @@ func (r *Reconciler) concludeFailure(key queue.Key, err error, failures int) que
 	registryEvents := event & (queue.Registry | queue.Space)
 	concernsWholeRegistry := registryEvents != 0
 	failure := refs.Failure{Err: err, Attempts: failures + 1, For: registryEvents}
+
+	// The wait for each run of a verifier resets the queue's count of failures.
+	if verdict, ok := errors.AsType[*causes.VerdictError](err); ok {
+		failure.Attempts = verdict.Runs
+	}
 
 	// If the whole registry refuses work, the ref can wait long, since it is woken when the registry accepts
 	// work again. But a ref of a rollout keeps trying, since its failures decide whether its group has failed.
@@ -110,6 +124,10 @@ func (r *Reconciler) concludeFailure(key queue.Key, err error, failures int) que
 func (r *Reconciler) backoff(key queue.Key, err error, failures int) (queue.Event, time.Duration) {
 	retryAfter := registry.RetryAfter(err)
 	upTo := func(limit time.Duration) time.Duration { return queue.Delay(r.Env, failures, limit, retryAfter) }
+
+	if verdict, ok := errors.AsType[*causes.VerdictError](err); ok {
+		return queue.Timeout, max(verdict.RetryIn, time.Millisecond) // The time 0 would mean no timeout.
+	}
 
 	switch {
 	case errors.Is(err, causes.ErrChanged):

@@ -234,6 +234,11 @@ func (t *Table) waitsForTag(ref catalog.Ref, digest string) (bool, error) {
 		return true, nil // the site has last delivered another image, or none
 	}
 
+	// A push that can't be published has taken the tag, maybe for good.
+	if push := t.Unpublished(ref); push.GetAttempts() > 0 && push.GetDigest() != "" && push.GetDigest() != digest {
+		return true, nil
+	}
+
 	// The image was delivered. It waits again if the tag has changed since, and the site is about to repair that.
 	pending := t.Pending(ref)
 	if pending == nil || isLeftAsIs(pending.GetState()) {

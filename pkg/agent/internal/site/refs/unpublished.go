@@ -115,6 +115,17 @@ func (c Change) report(ref catalog.Ref) *treev1.PendingRef {
 	return p
 }
 
+// ExplainPublish replaces the reason why the change of a ref is not published yet, unless an attempt has failed.
+func (t *Table) ExplainPublish(ref catalog.Ref, reason *sentence.Sentence) {
+	t.edit(ref, func(e *entry) {
+		e.unpublished = e.unpublished.with(func(p *treev1.PendingRef) {
+			if p.Attempts == 0 {
+				p.Reason, p.ReasonSentence = sentence.Fields(reason)
+			}
+		})
+	})
+}
+
 // EndPublish notes that the tag of a ref has no unpublished change. digest is the digest that the tag should
 // point to. If the noted change is about new referrers of that digest, it stays until EndPublishReferrers.
 func (t *Table) EndPublish(ref catalog.Ref, digest string) {

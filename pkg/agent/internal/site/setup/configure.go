@@ -15,6 +15,11 @@ import (
 
 // ConfiguredTree returns a tree.Config with the fields that follow from the configuration file.
 func ConfiguredTree(c *config.Config) tree.Config {
+	var verifiers []string
+	for _, entry := range c.Verifiers {
+		verifiers = append(verifiers, entry.Name)
+	}
+
 	return tree.Config{
 		Site:            c.Site,
 		Group:           c.Group,
@@ -29,6 +34,7 @@ func ConfiguredTree(c *config.Config) tree.Config {
 		FallbackParents: c.Fabric.FallbackParents,
 		RegistryType:    c.Registry.Type,
 		Settings:        desired.Settings(c),
+		Verifiers:       verifiers,
 	}
 }
 

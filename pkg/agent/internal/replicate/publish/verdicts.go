@@ -1,0 +1,64 @@
+package publish
+
+import (
+	"context"
+	"errors"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// checkAdmitted returns an error unless the policy of its repository lets the image of a publish leave headquarters. It
+// does not wait for a verifier: see admission.Checker.Check.
+func (p *Publisher) checkAdmitted(ctx context.Context, push *catalogv1.Publish) error {
+	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
+	digest := push.GetTarget().GetDigest()
+	if isSignature := catalog.SignedDigest(ref.Tag) != ""; isSignature {
+		return p.checkSubjectPublished(ref, digest)
+	}
+
+	return p.Admission.Check(ctx, admission.Request{
+		Ref:       ref,
+		Digest:    digest,
+		Verifiers: p.Desired.Catalog().VerifiersToPublish(push),
+	})
+}
+
+// checkPushAdmitted is checkAdmitted for an image that was pushed to this site's registry.
+func (p *Publisher) checkPushAdmitted(ctx context.Context, ref catalog.Ref, digest string) error {
+	return p.checkAdmitted(ctx, &catalogv1.Publish{
+		Repository: ref.Repository,
+		Tag:        ref.Tag,
+		Target:     &catalogv1.Descriptor{Digest: digest},
+		Origin:     p.Config.Site,
+	})
+}
+
+// leaveUnadmitted handles the error of a worker's attempt to publish the image observed, and returns the error for the
+// worker. It returns err unless a verdict is missing.
+func (p *Publisher) leaveUnadmitted(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, err error,
+) error {
+	// A signature without a published image is not reported. Its image is, if somebody has pushed it under a tag.
+	if errors.As(err, new(*causes.SubjectError)) {
+		p.Refs.EndPublish(ref, observed)
+		return nil
+	}
+
+	if name, isRunning := admission.IsRunning(err); isRunning {
+		p.Refs.ExplainPublish(ref, sentence.New("being-verified", "the verifier %s is checking it", name))
+		return err
+	}
+
+	// The push has taken the tag from the published image, which other sites may still need for a long time.
+	if errors.As(err, new(*causes.VerdictError)) && !p.Desired.Shadows(ref.Repository) {
+		if holdErr := p.Registry.Hold(ctx, ref.Repository, catalog.TagDigest(rec)); holdErr != nil {
+			p.Logger.Warn("the image that a refused push has replaced is not held", "ref", ref.String(), "error", holdErr)
+		}
+	}
+	return err
+}
