@@ -105,6 +105,7 @@ machine may always do everything there, through its socket.`,
 // flag if that flag changes the permission. Commands that are not listed only read, and need the role viewer.
 var commandMethods = map[string]string{
 	"publish":                 "Publish",
+	"publish --admit":         "Admit",
 	"unpublish":               "Unpublish",
 	"undo":                    "Undo",
 	"promote":                 "StartRollout",

@@ -185,6 +185,10 @@ type applyFunc func(*adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsRespon
 // apply sends the settings in files to headquarters. It starts again if somebody else changes the settings
 // between the preview and the real call.
 func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settings, opts applyFlags) error {
+	if err := checkKnowsVerifiers(ctx, c, files.Policies); err != nil {
+		return err
+	}
+
 	call := func(req *adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error) {
 		resp, err := client.Call(ctx, c.ApplySettings, req)
 		if status.Code(err) == codes.Unimplemented {

@@ -58,6 +58,10 @@ func fetchPolicies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, 
 
 // setPolicies changes the policies, and prints all policies that exist afterwards.
 func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.SetPoliciesRequest) error {
+	if err := checkKnowsVerifiers(ctx, c, req.GetPolicies()); err != nil {
+		return err
+	}
+
 	resp, err := client.Call(ctx, c.SetPolicies, req)
 	if err != nil {
 		return err

@@ -375,7 +375,9 @@ func startTimeout(req *adminv1.StartRolloutRequest) time.Duration {
 func (a *app) callStartRollout(
 	ctx context.Context, c *client.Client, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
-	r, err := client.CallWithin(a.withTrace(ctx), startTimeout(req), c.StartRollout, req)
+	r, err := whileVerifierRuns(a, func() (*adminv1.StartRolloutResponse, error) {
+		return client.CallWithin(a.withTrace(ctx), startTimeout(req), c.StartRollout, req)
+	})
 	if err == nil && req.GetUrgent() && !r.GetRollout().GetUrgent() {
 		if r.GetExisting() {
 			fmt.Fprintln(a.stderr, "Warning: the rollout exists already, and is not urgent. To raise its images, run: fanoutctl publish REF --urgent")

@@ -67,6 +67,10 @@ tags, until you unpublish it or the time of --for has passed. With --file, pin t
 kubectl prints, in each repository that has the digest and that you may publish. Foreign images are
 reported and skipped. If an image fails, the others are still pinned, and the exit code is 1.
 
+If a policy requires a verifier, the command fails unless that verifier admits the image. With
+--wait, it waits until it does, for example for a signature. With --admit, an admin admits one digest
+in place of all verifiers, and the audit log keeps the reason. See docs/trusted-images.md.
+
 If TRACEPARENT is set, for example by a CI pipeline, the publish is recorded as part of that
 trace.
 
@@ -76,6 +80,7 @@ both cases.`
 
 func (a *app) publishCommand() *cobra.Command {
 	var wait, urgent bool
+	var admitReason string
 	var existing existingFlags
 	var pins pinFlags
 	var goals goalFlags
@@ -102,6 +107,11 @@ func (a *app) publishCommand() *cobra.Command {
 				return wrongUsage("--urgent can't be combined with --existing or --file", "Name each urgent image as a REF.")
 			}
 
+			admits := cmd.Flags().Changed("admit")
+			if admits && namesNoRefs {
+				return wrongUsage("--admit can't be combined with --existing or --file", "Name one image as REPOSITORY:TAG@DIGEST.")
+			}
+
 			goal, err := goals.parse(cmd, wait)
 			if err != nil {
 				return err
@@ -119,11 +129,17 @@ func (a *app) publishCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if admits {
+				if err := a.admit(cmd.Context(), refs, admitReason); err != nil {
+					return err
+				}
+			}
 			return a.publish(cmd.Context(), refs, options)
 		},
 	}
 
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when every site has the image")
+	cmd.Flags().StringVar(&admitReason, "admit", "", "publish REF@DIGEST without the verdicts that policies require, for this `REASON`")
 	addUrgentFlag(cmd, &urgent)
 	existing.add(cmd)
 	pins.add(cmd)

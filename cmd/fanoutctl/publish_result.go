@@ -173,7 +173,7 @@ func (p publishResult) verdict(ref string, wait bool) (code int, text, hint stri
 	if errors.Is(p.err, errTimeout) {
 		// Tell in which stage the time ran out: the publish, the wait for copies, or the wait for sites.
 		if !reportsPublished(p.lastResponse) {
-			return exitTimeout, "timed out before the image was published",
+			return exitTimeout, withNotes("timed out before the image was published", p.lastResponse.GetMessage()),
 				"It may still be published; to check, run: fanoutctl where " + ref
 		}
 		waitedForAllSites := wait && p.goalResult == nil

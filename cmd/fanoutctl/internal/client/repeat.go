@@ -42,6 +42,9 @@ func isRepeatable(method string, req any) bool {
 	case *adminv1.PublishRequest:
 		// An image that is already published gets no second revision.
 		return true
+	case *adminv1.AdmitRequest:
+		// The catalog stores an admission only once.
+		return true
 	case *adminv1.CreateTokenRequest:
 		// The client generates the token, and the catalog stores it only once.
 		return true
