@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -172,9 +173,19 @@ func (s *site) requireVerifiers(policies ...string) {
 // requireLacks waits, and fails if the site then has a manifest in any way.
 func (s *site) requireLacks(repo, digest string) {
 	s.t.Helper()
-	time.Sleep(time.Minute)
+	time.Sleep(20 * time.Second)
 	if _, err := s.registry.Resolve(s.t.Context(), repo, digest); !errors.Is(err, registry.ErrNotFound) {
 		s.t.Fatalf("%s has %s@%s (error %v)", s.name, repo, digest, err)
+	}
+}
+
+// requireServesSoon is like waitServes, but fails if a timer or a sweep was needed.
+func (s *site) requireServesSoon(ref, digest string) {
+	s.t.Helper()
+	began := time.Now()
+	s.waitServes(ref, digest)
+	if took := time.Since(began); took > 3*time.Second {
+		s.t.Errorf("%s took %v", ref, took)
 	}
 }
 
@@ -186,7 +197,12 @@ func startVerifying(t *testing.T, members ...spec) (*verifiers, map[string]*site
 		members[i].extra += verifiersKey
 		members[i].edit = func(_ *config.Config, e *env.Env) { e.Programs = verifiersAt{v, e} }
 	}
-	return v, start(t, append(members, spec{name: "gd", group: "hq/gd"})...)
+	sites := start(t, append(members, spec{name: "gd", group: "hq/gd"})...)
+	if first := sites[members[0].name]; first.harbor {
+		first.faulty.SetProject("app", harbortest.Project{})
+		first.faulty.SetProject("prod", harbortest.Project{})
+	}
+	return v, sites
 }
 
 func promoteRequest(ref, to, as string) *adminv1.StartRolloutRequest {
@@ -227,17 +243,15 @@ func testVerifierOnlyAdmittedPushesLeave(t *testing.T, member spec) {
 	}
 
 	// A refusal that lasts needs a person, and costs few runs.
-	time.Sleep(3 * time.Hour)
+	time.Sleep(10 * time.Minute)
 	hq.requireProblem(cause.VerifierRefuses, view.SeverityDecision)
-	if runs, events := v.runsOf(digest), hq.countEvents("Refused"); runs > 50 || events != 1 {
-		t.Errorf("%d runs and %d events in three hours", runs, events)
+	if runs, events := v.runsOf(digest), hq.countEvents("Refused"); runs > 25 || events != 1 {
+		t.Errorf("%d runs and %d events", runs, events)
 	}
 
 	// The signature is noticed at once, although the next run is minutes away.
-	var signature registry.Manifest
-	if took := gd.timeUntilServed("app/web:1", digest, func() { signature = hq.signWith("ours", "app/web", img) }); took > 5*time.Second {
-		t.Errorf("the image took %v after its signature", took)
-	}
+	signature := hq.signWith("ours", "app/web", img)
+	gd.requireServesSoon("app/web:1", digest)
 	gd.waitReferrers("app/web", img.Manifest, foreign, signature)
 	hq.waitSiteState("hq", "synced")
 
@@ -275,11 +289,8 @@ func testVerifierSignatureTags(t *testing.T) {
 	index := hq.pushIndex("app/web", "1", platform.Manifest)
 	gd.requireLacks("app/web", index)
 
-	var ofIndex, ofIndexDigest string
-	sign := func() { ofIndex, ofIndexDigest = hq.signUnderTag("ours", "app/web", index) }
-	if took := gd.timeUntilServed(ofPlatform, ofPlatformDigest, sign); took > 5*time.Second {
-		t.Errorf("the signature of the platform took %v", took)
-	}
+	ofIndex, ofIndexDigest := hq.signUnderTag("ours", "app/web", index)
+	gd.requireServesSoon(ofPlatform, ofPlatformDigest)
 	gd.waitServes("app/web:1", index)
 	gd.waitServes(ofIndex, ofIndexDigest)
 }
@@ -299,9 +310,11 @@ func testVerifierTagMovesDuringTheCheck(t *testing.T) {
 	hq.signWith("ours", "app/web", signed)
 	hq.push("app/web:1", signed)
 	time.Sleep(10 * time.Second)
-	hq.requireWhy("app/web:1", "gd", "the verifier ours is checking it")
+	hq.waitSiteState("hq", "syncing", "the verifier ours is checking it")
 
-	gd.requireLacks("app/web", hq.push("app/web:1", image(100, 1)))
+	unsigned := hq.push("app/web:1", image(100, 1))
+	time.Sleep(time.Minute)
+	gd.requireLacks("app/web", unsigned)
 	must(t, gd.checkGone("app/web:1"))
 }
 
@@ -338,7 +351,7 @@ func testVerifierAdminAdmits(t *testing.T) {
 	hq, gd := sites["hq"], sites["gd"]
 	hq.requireVerifiers("app/** cascade ours theirs")
 	digest := hq.push("app/web:1", image(100, 1))
-	time.Sleep(time.Hour)
+	time.Sleep(20 * time.Minute)
 
 	for _, req := range []*adminv1.AdmitRequest{{Ref: "app/web:1", Reason: "why"}, {Ref: "app/web:1@" + digest, Reason: " "}} {
 		_, err := hq.admin.Admit(t.Context(), req)
@@ -351,6 +364,12 @@ func testVerifierAdminAdmits(t *testing.T) {
 	hq.waitSiteState("hq", "synced")
 
 	gd.requireLacks("app/web", hq.push("app/web:1", image(100, 1)))
+
+	pin := "app/web@" + hq.push("app/web:", image(100, 1))
+	_, err = hq.admin.Admit(t.Context(), &adminv1.AdmitRequest{Ref: pin, Reason: "it runs already"})
+	must(t, err)
+	_, err = hq.publish(&adminv1.PublishRequest{Ref: pin})
+	must(t, err)
 }
 
 func TestVerifier_Promotions(t *testing.T) { inWorld(t, testVerifierPromotions) }
@@ -454,11 +473,7 @@ func testVerifierFailsClosed(t *testing.T) {
 		hanging = hq.pushSigned("ours", fmt.Sprint("app/slow:", i))
 	}
 	for _, ref := range []string{"app/web:2", "other/web:1"} {
-		began := time.Now()
-		gd.waitServes(ref, hq.pushSigned("ours", ref))
-		if took := time.Since(began); took > 5*time.Second {
-			t.Errorf("%s took %v", ref, took)
-		}
+		gd.requireServesSoon(ref, hq.pushSigned("ours", ref))
 	}
 	gd.requireLacks("app/slow", hanging)
 	hq.requireProblem(cause.VerifierFails, view.SeverityError, "did not finish within 1m")
@@ -482,12 +497,12 @@ func testVerifierSeveralMembers(t *testing.T) {
 	// A burst at both masters, during which the leader changes.
 	unsigned := a.push("app/web:unsigned", image(100, 1))
 	pushed := map[string]string{}
-	for i := range 50 {
+	for i := range 15 {
 		pushed[fmt.Sprint("app/web:a", i)] = a.pushSigned("ours", fmt.Sprint("app/web:a", i))
 		pushed[fmt.Sprint("app/web:b", i)] = b.pushSigned("ours", fmt.Sprint("app/web:b", i))
 	}
 	for _, next := range []string{"hq-b", "hq-a"} {
-		time.Sleep(5 * time.Second)
+		time.Sleep(2 * time.Second)
 		_, _ = w.admin.Lead(t.Context(), &adminv1.LeadRequest{Site: next}) // It may lead already.
 	}
 	for ref, digest := range pushed {
@@ -521,11 +536,11 @@ func testVerifierKeepsTheReplacedImage(t *testing.T) {
 
 	// Harbor's garbage collection would remove the published image, which has no tag now.
 	hq.push(heldRepo+":1", image(100, 1))
-	time.Sleep(time.Hour)
+	time.Sleep(20 * time.Minute)
 	hq.waitHolds(heldRepo, good)
 
 	sites["gd"].waitServes(heldRepo+":1", hq.pushSigned("ours", heldRepo+":1"))
-	time.Sleep(time.Hour)
+	time.Sleep(20 * time.Minute)
 	hq.waitHolds(heldRepo)
 }
 

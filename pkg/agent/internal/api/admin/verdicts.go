@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -114,17 +115,17 @@ func (s *RecordHandlers) Admit(ctx context.Context, req *adminv1.AdmitRequest) (
 
 // admit stores an admission that stands in for all verifiers. The guard has written the reason to the log of calls.
 func (s *RecordHandlers) admit(ctx context.Context, req *adminv1.AdmitRequest, actor string) (*adminv1.AdmitResponse, error) {
+	// The guard has turned REPOSITORY@DIGEST into the ref of a pin.
 	name, digest, _ := strings.Cut(req.GetRef(), "@")
-	if !catalog.ValidDigest(digest) {
-		return nil, status.Errorf(codes.InvalidArgument, "%.200q has no digest; write REPOSITORY:TAG@DIGEST", req.GetRef())
-	}
-	ref, err := overview.ParseRef(req.GetRef())
-	if strings.Contains(name, ":") {
-		ref, err = overview.ParseRef(name)
-	}
+	ref, err := overview.ParseRef(name)
 	if err != nil {
 		return nil, err
 	}
+	digest = cmp.Or(digest, catalog.PinnedDigest(ref.Tag))
+	if !catalog.ValidDigest(digest) {
+		return nil, status.Errorf(codes.InvalidArgument, "%s has no valid digest; write REPOSITORY:TAG@DIGEST", ref)
+	}
+
 	reason := phrase.PrintableLine(req.GetReason(), maxReasonChars)
 	if reason == "" {
 		return nil, status.Error(codes.InvalidArgument, "the reason is empty; say why the image needs no verdict")

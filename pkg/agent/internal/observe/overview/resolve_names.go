@@ -98,7 +98,7 @@ func (o *Overview) ResolveNamesWithPushes(req any, isPushed func(catalog.Ref) bo
 		resolver.promoteAs = r.GetAs()
 		resolver.isPushed = isPushed
 		r.To = resolver.resolveTargetRepository(r)
-	case *adminv1.PublishRequest:
+	case *adminv1.PublishRequest, *adminv1.AdmitRequest:
 		resolver.use = usePublish
 		resolver.isPushed = isPushed
 	}
