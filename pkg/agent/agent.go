@@ -422,6 +422,7 @@ func (a *Agent) run(ctx context.Context, onStarted func()) error {
 	serveCtx, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
 	defer a.deltas.Close()
+	defer a.admission.Close()
 
 	// No content may be transferred until the throttle has read the bandwidth budgets.
 	a.throttle.Hold()

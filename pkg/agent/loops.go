@@ -40,9 +40,7 @@ func (a *Agent) loops() []loop {
 		}
 		loops = append(loops, checker.Run)
 	}
-	if a.Config.Headquarters() {
-		loops = append(loops, a.admission.Run)
-	} else {
+	if !a.Config.Headquarters() {
 		loops = append(loops, a.links.Run)
 	}
 
@@ -97,13 +95,6 @@ func (a *Agent) unlessSuspended(loops []loop) []loop {
 // must not notify the addresses of production that its configuration contains.
 func (a *Agent) sendNotifications(ctx context.Context) { a.member.UnlessUnofficial(ctx, a.notify.Run) }
 
-// wakeSignatures queues the signatures whose images have been published, until ctx ends.
-func (a *Agent) wakeSignatures(ctx context.Context) {
-	changed, stop := a.Node.Watch()
-	defer stop()
-	a.publisher.WakeSignatures(ctx, changed)
-}
-
 // clockChanged is called when the agent's assessment of its clock has changed. It triggers a new report, and
 // closes the connections whose certificates have expired according to the new time.
 func (a *Agent) clockChanged() {
@@ -139,9 +130,6 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 			a.sharing.Run,
 			a.harborGuard.Run,
 		)
-	}
-	if a.Registry != nil && a.Config.Headquarters() {
-		loops = append(loops, a.wakeSignatures)
 	}
 	if a.Registry != nil && !a.Config.Headquarters() {
 		loops = append(loops, a.leftovers.Run)

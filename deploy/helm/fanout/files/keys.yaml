@@ -20,3 +20,4 @@ non_text_keys:
   - subscribe.keep
   - sweep.interval
   - tls.renew
+  - verifiers.timeout

@@ -115,7 +115,7 @@ type check struct {
 	waiting map[catalog.Ref]bool
 }
 
-// New returns a Checker. Its owner must call Run.
+// New returns a Checker. Its owner must call Close.
 func New(deps Deps) *Checker {
 	c := &Checker{
 		Deps:     deps,
@@ -134,10 +134,8 @@ func New(deps Deps) *Checker {
 // workDir returns the directory in which each run has a directory of its own.
 func (c *Checker) workDir() string { return filepath.Join(c.Config.DataDir, "verifiers") }
 
-// Run waits until ctx ends, and then stops all verifiers.
-func (c *Checker) Run(ctx context.Context) {
-	<-ctx.Done()
-
+// Close stops all verifiers, and waits for their end.
+func (c *Checker) Close() {
 	// With the lock, no run starts between the cancellation and the wait.
 	c.mu.Lock()
 	c.cancel()

@@ -54,8 +54,10 @@ func (p *Publisher) leaveUnadmitted(
 		return err
 	}
 
-	// The push has taken the tag from the published image, which other sites may still need for a long time.
-	if errors.As(err, new(*causes.VerdictError)) && !p.Desired.Shadows(ref.Repository) {
+	// The push has taken the tag from the published image, which other sites may still need for a long time. Most
+	// pushes are refused once, before their signature, so the hold waits for the second time.
+	failsAgain := errors.As(err, new(*causes.VerdictError)) && p.Refs.Unpublished(ref).GetAttempts() > 0
+	if failsAgain && !p.Desired.Shadows(ref.Repository) {
 		if holdErr := p.Registry.Hold(ctx, ref.Repository, catalog.TagDigest(rec)); holdErr != nil {
 			p.Logger.Warn("the image that a refused push has replaced is not held", "ref", ref.String(), "error", holdErr)
 		}

@@ -1,13 +1,10 @@
 package publish
 
 import (
-	"context"
 	"slices"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
@@ -17,12 +14,8 @@ import (
 // cosign can store a signature under a tag that names the signed image, its subject. Where a policy requires a
 // verifier, such a tag needs no verdict of its own, but waits until its subject is published.
 
-const (
-	// maxWaitingSignatures is the number of waiting tags that the publisher remembers. The next sweep finds the others.
-	maxWaitingSignatures = 1024
-	// signatureCheckPause is the shortest time between two checks of the waiting tags.
-	signatureCheckPause = 50 * time.Millisecond
-)
+// maxWaitingSignatures is the number of waiting tags that the publisher remembers. The next sweep finds the others.
+const maxWaitingSignatures = 1024
 
 // checkSubjectPublished returns an error if the tag of a signature, which has the given digest, must wait for its
 // subject.
@@ -31,7 +24,7 @@ func (p *Publisher) checkSubjectPublished(ref catalog.Ref, digest string) error 
 		return nil
 	}
 
-	// The tag is noted before the catalog is read, so that WakeSignatures can't miss a record that arrives just now.
+	// The tag is noted before the catalog is read, so that QueueSignaturesOf can't miss a record that arrives just now.
 	p.waitingSignatures.Add(ref, struct{}{})
 	if p.isPublished(ref.Repository, catalog.SignedDigest(ref.Tag)) {
 		p.waitingSignatures.Remove(ref)
@@ -67,44 +60,18 @@ func (p *Publisher) manifestsOf(rec *catalogv1.Record) []string {
 	return digests
 }
 
-// WakeSignatures queues each waiting signature as soon as its subject is published, until ctx ends. changed announces
-// the changes of the catalog.
-func (p *Publisher) WakeSignatures(ctx context.Context, changed <-chan struct{}) {
-	checked := p.Desired.Catalog().Position().GetRevision()
-	for wait.Sleep(ctx, signatureCheckPause) {
-		select {
-		case <-ctx.Done():
-			return
-		case <-changed:
-		}
-
-		snap := p.Desired.Catalog()
-		p.queueSignatures(snap, checked)
-		checked = snap.Position().GetRevision()
-	}
-}
-
-// queueSignatures queues the waiting signatures whose subjects were published after a revision.
-func (p *Publisher) queueSignatures(snap *catalog.Snapshot, after uint64) {
-	byRepository := map[string][]catalog.Ref{}
-	for _, ref := range p.waitingSignatures.Keys() {
-		byRepository[ref.Repository] = append(byRepository[ref.Repository], ref)
-	}
-	if len(byRepository) == 0 {
+// QueueSignaturesOf queues the signatures that have waited for a record.
+func (p *Publisher) QueueSignaturesOf(rec *catalogv1.Record) {
+	isElsewhere := func(ref catalog.Ref) bool { return ref.Repository != rec.GetRepository() }
+	waiting := slices.DeleteFunc(p.waitingSignatures.Keys(), isElsewhere)
+	if len(waiting) == 0 {
 		return
 	}
 
-	for rec := range snap.Since(after) {
-		waiting := byRepository[rec.GetRepository()]
-		if len(waiting) == 0 {
-			continue
-		}
-
-		published := p.manifestsOf(rec)
-		for _, ref := range waiting {
-			if slices.Contains(published, catalog.SignedDigest(ref.Tag)) {
-				p.Queue.Add(queue.KeyOf(ref))
-			}
+	published := p.manifestsOf(rec)
+	for _, ref := range waiting {
+		if slices.Contains(published, catalog.SignedDigest(ref.Tag)) {
+			p.Queue.Add(queue.KeyOf(ref))
 		}
 	}
 }

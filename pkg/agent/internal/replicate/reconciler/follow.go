@@ -38,6 +38,8 @@ type Tree interface {
 type OwnRecords interface {
 	AwaitPublish(catalog.Ref)
 	HasRecentReferrerChange(repo string) bool
+	// QueueSignaturesOf queues the signatures that have waited for a record.
+	QueueSignaturesOf(*catalogv1.Record)
 }
 
 // Follower watches the catalog and the members of the group, and puts the refs that a change concerns into the
@@ -428,6 +430,7 @@ func (f *Follower) noteArrival(snap *catalog.Snapshot, record *catalogv1.Record)
 	if f.Config.Headquarters() {
 		// Only headquarters needs the time at which it saw the record, to decide the order of pushes.
 		f.Refs.NoteSeen(record)
+		f.Own.QueueSignaturesOf(record)
 	}
 	f.Refs.Supersede(record) // may end the delivery of the ref's previous record
 	if !catalog.Tombstone(record) {
