@@ -173,6 +173,9 @@ func (p *progress) close() {
 // they change all the time. It mentions the number of copies, which are the registries at headquarters that
 // have the image, only while some are missing.
 func progressText(r *adminv1.PublishResponse, wait bool) string {
+	if !reportsPublished(r) && r.GetMessage() != "" {
+		return "waiting" // The message says for what.
+	}
 	if !reportsPublished(r) {
 		return "reading"
 	}

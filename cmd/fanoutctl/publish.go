@@ -294,7 +294,7 @@ var errNoWatchSlot = errors.New("too many refs are followed")
 
 // refPublisher publishes one ref, and watches its progress until the agent reports that it is done.
 //
-// With --wait, it reconnects and continues if the connection is lost after the ref was published. That is safe
+// With --wait, it reconnects and continues if the connection is lost after the agent's first response. That is safe
 // because publishing the same ref again is harmless.
 type refPublisher struct {
 	app      *app
@@ -307,7 +307,7 @@ type refPublisher struct {
 	watchSlots         semaphore
 	holdsWatchSlot     bool
 
-	// mayReconnect tells retryOnDisconnect that the wait for the sites has begun, and may be resumed.
+	// mayReconnect tells retryOnDisconnect that the wait for a verdict or for the sites has begun, and may be resumed.
 	mayReconnect bool
 	lastResponse *adminv1.PublishResponse
 }
@@ -377,7 +377,7 @@ func (p *refPublisher) callAgent(ctx context.Context) error {
 
 func (p *refPublisher) handleResponse(resp *adminv1.PublishResponse) error {
 	p.lastResponse = resp
-	p.mayReconnect = p.req.GetWait() && reportsPublished(resp)
+	p.mayReconnect = p.req.GetWait()
 	p.progress.update(p.index, resp)
 	if !reportsPublished(resp) {
 		return nil

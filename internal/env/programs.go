@@ -3,7 +3,9 @@ package env
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"time"
@@ -48,10 +50,18 @@ const outputTimeout = time.Second
 // Check implements Programs.
 func (processes) Check(path string) error {
 	_, err := exec.LookPath(path)
+
+	// Each of these two errors would repeat the path.
 	if lookErr, ok := errors.AsType[*exec.Error](err); ok {
-		return lookErr.Err // The outer error only repeats the path.
+		err = lookErr.Err
 	}
-	return err
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
+		err = pathErr.Err
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
 }
 
 // Run implements Programs.

@@ -415,5 +415,8 @@ func (d *Doctor) describePushes(ids []string, pending map[string]*treev1.Pending
 }
 
 // needsPerson reports whether a person must act on the cause that keeps a push from being published. That is so if
-// the cause has a fix. A push that a pull rule blocks is an exception: it only waits for its scan or its signature.
-func needsPerson(t *treev1.Trouble) bool { return t.GetMend() != "" && !causes.IsPullRule(t) }
+// the cause has a fix. A push that a pull rule or a verifier blocks is an exception: it may only wait for its scan or
+// its signature.
+func needsPerson(t *treev1.Trouble) bool {
+	return t.GetMend() != "" && !causes.IsPullRule(t) && !causes.IsVerifierRefusal(t)
+}
