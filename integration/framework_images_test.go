@@ -200,7 +200,8 @@ func artifact(t testing.TB, s *site, repo, tag, more string, mediaType types.Med
 	return m.digest()
 }
 
-// sign pushes a referrer of a manifest like a client: by its digest, then the fallback tag.
+// sign pushes a referrer of a manifest like a client: by its digest, and into the fallback tag if the registry has no
+// referrers API.
 func sign(t testing.TB, s *site, repo, subject, words string) string {
 	t.Helper()
 	body, mediaType, err := s.read(repo, "manifests", subject)

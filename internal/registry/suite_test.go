@@ -93,7 +93,7 @@ func TestHasReferrersAPI(t *testing.T) {
 		t.Cleanup(srv.Close)
 		want("ggcr", client(t, registry.Config{URL: srv.URL}), true)
 	}
-	want("embedded", client(t, registry.Config{URL: embedded(t, pkgregistry.EmbeddedConfig{}).URL()}), false)
+	want("embedded", client(t, registry.Config{URL: embedded(t, pkgregistry.EmbeddedConfig{}).URL()}), true)
 	_, c := harbor(t, harbortest.Config{Knobs: harbortest.Knobs{Plain: true, NoReferrers: true}})
 	want("plain", c, false)
 }

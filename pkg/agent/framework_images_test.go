@@ -108,7 +108,7 @@ func (s *site) waitGone(refs ...string) {
 	}
 }
 
-// sign pushes a referrer as a client does: by its digest, and then into the fallback tag.
+// sign pushes a referrer as a client does: by its digest, and into the fallback tag unless the registry lists it.
 func (s *site) sign(repo string, subject registry.Manifest, note string) registry.Manifest {
 	s.t.Helper()
 	signature := registrytest.NewArtifact("application/vnd.example.signature", note, &subject)
@@ -117,12 +117,15 @@ func (s *site) sign(repo string, subject registry.Manifest, note string) registr
 }
 
 // overwriteReferrers overwrites the fallback tag of a subject, like a client that doesn't know the other entries.
+// It deletes the tag first, since the embedded registry would keep those entries.
 func (s *site) overwriteReferrers(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
 	s.t.Helper()
 	list := registrytest.NewIndex(referrers...)
 	list.Content = bytes.ReplaceAll(list.Content, []byte(`"size"`), []byte(`"artifactType":"application/vnd.example.signature","size"`))
 	list.Digest = registry.DigestOf(list.Content)
-	must(s.t, s.registry.PutManifest(s.t.Context(), repo, strings.Replace(subject.Digest, ":", "-", 1), list))
+	tag := registry.FallbackTag(subject.Digest)
+	must(s.t, s.registry.DeleteTag(s.t.Context(), repo, tag))
+	must(s.t, s.registry.PutManifest(s.t.Context(), repo, tag, list))
 }
 
 // waitReferrers waits until the site lists exactly these referrers of a subject, and reads them.

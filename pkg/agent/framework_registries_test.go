@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/testing/registryfixture"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -373,9 +374,10 @@ type countingRegistry struct {
 	asked map[string]int // requests for referrers, by digest
 }
 
-// embeddedRegistry starts a registry as fanoutd does. It has no referrers API.
+// embeddedRegistry starts a registry that stands for another product, which has no referrers API.
 func embeddedRegistry(t testing.TB) string {
-	e, err := registry.NewEmbedded(registry.EmbeddedConfig{Dir: t.TempDir(), Listen: freeAddr(t), Env: testEnv(t)})
+	machine := registryfixture.WithoutReferrersAPI(testEnv(t))
+	e, err := registry.NewEmbedded(registry.EmbeddedConfig{Dir: t.TempDir(), Listen: freeAddr(t), Env: machine})
 	must(t, err)
 	run(t, e)
 	return e.URL()

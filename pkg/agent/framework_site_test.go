@@ -26,6 +26,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/testing/registryfixture"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -284,7 +285,7 @@ func (s *site) restartWith(old, replacement string) {
 func (s *site) startRegistry(notifies bool) {
 	s.t.Helper()
 	_, s.killRegistry = s.spawn(func(e *env.Env) (runner, error) {
-		cfg := registry.EmbeddedConfig{Dir: filepath.Join(s.dir, "registry"), Listen: s.addr(5000), Env: e}
+		cfg := registry.EmbeddedConfig{Dir: filepath.Join(s.dir, "registry"), Listen: s.addr(5000), Env: registryfixture.WithoutReferrersAPI(e)}
 		if notifies {
 			cfg.HookURL = "http://" + s.addr(7402) + "/hooks/distribution"
 		}

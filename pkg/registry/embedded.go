@@ -103,9 +103,10 @@ type EmbeddedAuth = registry.EmbeddedAuth
 // EmbeddedPulls restricts who may pull from an Embedded registry, and defines accounts that may only pull.
 type EmbeddedPulls = registry.EmbeddedPulls
 
-// Embedded is a distribution registry that runs in this process. It has no referrers API, so clients use the
-// fallback tag (see [FallbackTag]). Several registries can run in one process, even with the same folder. The
-// registry collects its own garbage while it serves requests.
+// Embedded is a distribution registry that runs in this process. It has the referrers API, and lists the same
+// referrers under the fallback tag (see [FallbackTag]). Clients from Embedded.Client use only that tag. Several
+// registries can run in one process, even with the same folder. The registry collects its own garbage while it
+// serves requests.
 //
 // The distribution registry logs to the standard logrus logger, which is therefore disabled for the process.
 type Embedded struct {

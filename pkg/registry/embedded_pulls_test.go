@@ -137,7 +137,7 @@ func (c *closedRegistry) checkReads(who caller, repo string, allowed bool) {
 		{"GET", "blobs/" + c.layer(repo), 200, "the layer of"},
 		{"HEAD", "blobs/" + c.layer(repo), 200, ""},
 		{"GET", "tags/list", 200, `"1"`},
-		{"GET", "referrers/" + digest, 404, ""},
+		{"GET", "referrers/" + digest, 200, registry.MediaTypeOCIIndex},
 		{"GET", "manifests/" + strings.Replace(digest, ":", "-", 1), 404, "MANIFEST_UNKNOWN"}, // the referrers' tag
 		{"GET", "blobs/uploads/00000000-0000-0000-0000-000000000000", 404, "BLOB_UPLOAD"},
 	} {

@@ -17,6 +17,9 @@ import (
 // errCollecting means that another collection, usually of another process, is running in the same storage.
 var errCollecting = errors.New("another registry with the same folder is collecting garbage")
 
+// errLocked means that somebody else has locked a file.
+var errLocked = errors.New("the file is locked")
+
 // Collection is the result of one garbage collection.
 type Collection struct {
 	// Manifests is the number of removed manifests. Links is the number of removed links from repositories to
@@ -104,6 +107,9 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 
 	began := time.Now()
 	unlock, err := lockFile(filepath.Join(c.dir, lockFileName))
+	if errors.Is(err, errLocked) {
+		return sum, errCollecting
+	}
 	if err != nil {
 		return sum, err
 	}
@@ -377,7 +383,7 @@ func (c *collector) restoreFile(moved string) error {
 // if another registry with the same folder is collecting.
 func (c *collector) recoverInterrupted() error {
 	unlock, err := lockFile(filepath.Join(c.dir, lockFileName))
-	if errors.Is(err, errCollecting) {
+	if errors.Is(err, errLocked) {
 		return nil
 	}
 	if err != nil {

@@ -71,8 +71,8 @@ type Config struct {
 	Env    *env.Env
 }
 
-// Registry is a distribution registry that runs in this process. It has no referrers API, so clients use the
-// fallback tag. Several registries can run in one process, even with the same folder. The registry collects
+// Registry is a distribution registry that runs in this process. It adds the referrers API, as a view of
+// the fallback tags. Several registries can run in one process, even with the same folder. The registry collects
 // its own garbage while it serves requests. It caches nothing about its content, because a collection would
 // make such a cache wrong.
 //
@@ -281,6 +281,7 @@ func (e *Registry) newServer(app http.Handler, hooks *hookSender) *http.Server {
 	handler := keepLongDigest(app)                            // answers with the SHA-512 digest if the request has used one
 	handler = e.mountFromSpool(handler)                       // takes the files of the agent's blobs without a copy
 	handler = hooks.watch(handler)                            // sends notifications of changes
+	handler = e.handleReferrers(handler)                      // keeps and serves the lists of referrers
 	handler = e.collector.renewOnUse(handler)                 // protects the requested content from a collection
 	handler = e.heal(handler)                                 // removes damaged files after a server error
 	handler = e.answerMisses(handler)                         // serves or explains content that the storage lacks

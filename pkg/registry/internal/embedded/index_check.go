@@ -34,6 +34,11 @@ func (u *usage) checkIndex(repo string, entries []string) error {
 	return nil
 }
 
+// hasManifest reports whether a repository has a manifest.
+func (u *usage) hasManifest(repo, digest string) bool {
+	return u.hasLinkedContent(u.revisionPath(repo, digest))
+}
+
 // hasLinkedContent reports whether dir contains a link file, and the blob to which it links exists.
 func (u *usage) hasLinkedContent(dir string) bool {
 	target, err := readLink(filepath.Join(dir, linkFile))

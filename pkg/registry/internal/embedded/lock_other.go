@@ -3,5 +3,5 @@
 package embedded
 
 // lockFile takes no lock on this operating system. So only one of the registries that share a folder may be
-// configured to collect garbage.
+// configured to collect garbage, and only one may get pushes of referrers.
 func lockFile(string) (unlock func(), err error) { return func() {}, nil }

@@ -9,7 +9,7 @@ import (
 )
 
 // lockFile locks the file at path, until unlock is called or the process ends. It does not wait: if another
-// process holds the lock, it returns errCollecting.
+// process holds the lock, it returns errLocked.
 func lockFile(path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -17,7 +17,7 @@ func lockFile(path string) (unlock func(), err error) {
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			err = errCollecting
+			err = errLocked
 		}
 		return nil, errors.Join(err, f.Close())
 	}

@@ -24,9 +24,7 @@ const stalledClientTimeout = time.Minute
 // is neither, it gets the original response.
 func (e *Registry) answerMisses(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		repo := repositoryOf(r)
-		kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
-
+		repo, kind, reference := splitPath(r)
 		answer := e.missAnswerFor(r, repo, kind, reference)
 		if answer == nil {
 			next.ServeHTTP(w, r)

@@ -36,3 +36,10 @@ func repositoryOf(r *http.Request) string {
 	}
 	return ""
 }
+
+// splitPath returns the parts of the path /v2/REPO/KIND/REFERENCE. repo is "" if the path has no valid name.
+func splitPath(r *http.Request) (repo, kind, reference string) {
+	repo = repositoryOf(r)
+	kind, reference, _ = strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
+	return repo, kind, reference
+}

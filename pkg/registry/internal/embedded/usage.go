@@ -222,11 +222,10 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 // the tracked parts of the push, and returns a missingEntriesError for an index whose entries are missing. The
 // body of r can be read again afterwards.
 func (u *usage) prepareManifestPut(r *http.Request, repo, reference string) error {
-	content, err := io.ReadAll(io.LimitReader(r.Body, oci.MaxManifestBytes+1))
+	content, err := peekManifest(r)
 	if err != nil {
-		return fmt.Errorf("reading a manifest: %w", err)
+		return err
 	}
-	r.Body = &replayedBody{Reader: io.MultiReader(bytes.NewReader(content), r.Body), Closer: r.Body}
 
 	// The distribution registry refuses a manifest that is too large or invalid, so there is nothing to renew.
 	if len(content) > oci.MaxManifestBytes {
@@ -267,6 +266,17 @@ func (u *usage) renewWithContent(repo, manifest string, referenced []string) err
 		errs = append(errs, u.renewBlob(repo, d), u.renewManifest(repo, d))
 	}
 	return errors.Join(errs...)
+}
+
+// peekManifest returns the body of r, which can be read again afterwards. Of a body that is too large for a
+// manifest, it returns one byte more than oci.MaxManifestBytes.
+func peekManifest(r *http.Request) ([]byte, error) {
+	content, err := io.ReadAll(io.LimitReader(r.Body, oci.MaxManifestBytes+1))
+	if err != nil {
+		return nil, fmt.Errorf("reading a manifest: %w", err)
+	}
+	r.Body = &replayedBody{Reader: io.MultiReader(bytes.NewReader(content), r.Body), Closer: r.Body}
+	return content, nil
 }
 
 // replayedBody is a request body that returns the bytes that were already read, and then the rest.
