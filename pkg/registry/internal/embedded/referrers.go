@@ -208,7 +208,7 @@ func (h *referrersHandler) pruneList(store manifestStore, tag string) {
 		err = h.writeList(store, tag, list)
 	}
 	if err != nil {
-		h.log.Warn("a fallback tag still lists a missing referrer", "repository", store.repo, "tag", tag, "error", err)
+		h.log.Warn("a fallback tag still lists a missing referrer", "ref", store.repo+":"+tag, "error", err)
 	}
 }
 
