@@ -59,8 +59,8 @@ func (h *referrersHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (h *referrersHandler) putManifest(r *http.Request, store manifestStore, reference string) *bufferedResponse {
 	m, ok := manifestIn(r)
 	referrer := registry.ReferrerOf(m)
-	isValidPut := ok && (reference == m.Digest || oci.ValidTag(reference))
-	if !isValidPut || !oci.IsSupportedDigest(referrer.Subject) {
+	isValidReference := reference == m.Digest || oci.ValidTag(reference)
+	if !ok || !isValidReference || !oci.IsSupportedDigest(referrer.Subject) {
 		return serveBuffered(h.next, r)
 	}
 
@@ -238,11 +238,9 @@ func (h *referrersHandler) writeList(store manifestStore, tag string, list *regi
 		return err
 	}
 
-	// A subrequest does not pass renewOnUse, so its content must be protected from the collector here.
-	err = errors.Join(
-		h.collector.renewOldTarget(store.repo, tag),
-		h.collector.renewWithContent(store.repo, m.Digest, list.Digests()),
-	)
+	// A subrequest does not pass renewOnUse, so both lists must be protected from the collector here. The entries need
+	// no renewal: the old list protects the earlier ones, and the client's request has renewed a new one.
+	err = errors.Join(h.collector.renewOldTarget(store.repo, tag), h.collector.renewManifest(store.repo, m.Digest))
 	if err != nil {
 		return err
 	}
