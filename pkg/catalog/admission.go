@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/internal/verifier"
@@ -174,6 +176,13 @@ func (m *Machine) refuseWithoutVerdict(ref Ref, digest string, missing []string)
 // refuseUnadmitted refuses a new rollout unless the verifiers have admitted all its images.
 func (m *Machine) refuseUnadmitted(rollout *catalogv1.Rollout) *Refusal {
 	for _, item := range rollout.Items {
+		if m.wasReleased(itemRef(item), item.Target.Digest) {
+			continue
+		}
+
+		if err := m.checkVerifiersKnown(item.Repository); err != nil {
+			return err
+		}
 		if err := m.refuseWithoutVerdict(itemRef(item), item.Target.Digest, m.verifiersToPromote(item)); err != nil {
 			return err
 		}
@@ -190,4 +199,39 @@ func (m *Machine) admittedAmong(repository string, digests []string) []string {
 	return slices.DeleteFunc(slices.Clone(digests), func(digest string) bool {
 		return len(m.missingVerdicts(repository, digest)) > 0
 	})
+}
+
+// RequiresVerifier reports whether any policy requires the named verifier.
+func (s *Snapshot) RequiresVerifier(name string) bool { return s.requiresVerifier(name) }
+
+func (s *state) requiresVerifier(name string) bool {
+	return slices.ContainsFunc(s.policies, func(p *catalogv1.Policy) bool { return slices.Contains(p.Require, name) })
+}
+
+// hasLostVerifier reports whether a restore may have lost the rule that requires a verifier. Members below
+// the feature level would ignore that.
+func (s *state) hasLostVerifier(level uint32) bool {
+	return level >= feature.Verifiers && len(s.recovery.GetLostVerifiers()) > 0
+}
+
+// checkVerifiersKnown refuses a new image while a verifier may be lost. It does so in a repository with a policy, too,
+// since the backup may have that policy from before it required the verifier.
+func (m *Machine) checkVerifiersKnown(repository string) *Refusal {
+	if !m.hasLostVerifier(m.level) {
+		return nil
+	}
+	return refuse(ErrHeld, "%s may have required the verifier %s before the restore of headquarters: apply your policies, "+
+		"or run 'fanoutctl restore --finish --without-policies'", repository, m.recovery.LostVerifiers[0])
+}
+
+// forgetFoundVerifiers ends the wait for each lost verifier that a policy requires again.
+func (m *Machine) forgetFoundVerifiers() {
+	if !m.hasLostVerifier(m.level) {
+		return
+	}
+
+	// Snapshots share the stored message.
+	next := proto.CloneOf(m.recovery)
+	next.LostVerifiers = slices.DeleteFunc(next.LostVerifiers, m.requiresVerifier)
+	m.recovery = next
 }

@@ -131,6 +131,31 @@ func TestAdmission_LoserOfAConflict(t *testing.T) {
 	v.promote(ErrInvalid, "1", 2)
 }
 
+func TestAdmission_VerifierLostInARestore(t *testing.T) {
+	v := newVerifying(t)
+	v.setRule(nil)
+	v.publish(nil, "1", 1, "hq-a")
+	v.publish(nil, "1", 2, "hq-a")
+	lost := &catalogv1.Recovery{LostVerifiers: []string{"signed"}}
+	v.require(nil, &catalogv1.Change{Kind: &catalogv1.Change_SetRecovery{SetRecovery: &catalogv1.SetRecovery{Recovery: lost}}})
+
+	// The repository has a policy, but that may be an older version. Only the way back to an earlier image is open.
+	v.publish(ErrHeld, "2", 3, "hq-a")
+	v.publish(ErrHeld, PinRef("app/web", numberedImage(3).Digest).Tag, 3, "")
+	v.promote(ErrHeld, "live", 3)
+	v.promote(nil, "1", 1)
+
+	v.setRule(nil, "scanned")
+	if waiting := v.Snapshot().AwaitingPolicy(); !slices.Equal(waiting, []string{"**"}) {
+		t.Errorf("with another verifier, %q wait", waiting)
+	}
+
+	// Once the rule is back, a person may remove it like any other.
+	v.setRule(nil, "signed")
+	v.setRule(nil)
+	v.publish(nil, "2", 3, "hq-a")
+}
+
 func TestAdmission_Storage(t *testing.T) {
 	v := newVerifying(t)
 	v.level = feature.Verifiers - 1

@@ -56,6 +56,7 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 		return refuse(ErrUnchanged, "these policies are already active")
 	}
 	m.policies = copyPolicies(list)
+	m.forgetFoundVerifiers()
 	return nil
 }
 

@@ -259,6 +259,9 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	if err := e.machine.checkPolicyKnown(ref.Repository); err != nil {
 		return err
 	}
+	if err := e.machine.checkVerifiersKnown(ref.Repository); err != nil {
+		return err
+	}
 	staged := e.machine.stagesPush(ref)
 	if staged && publish.Group == "" {
 		return refuse(ErrInvalid, "%s: delivery is staged, and the change does not say which group is "+

@@ -90,6 +90,16 @@ func (s *state) checkMayPublish() *Refusal {
 	return nil
 }
 
+// AwaitingPolicy returns the patterns of the repositories whose pushes wait, because a restore may have lost their policy.
+func (s *Snapshot) AwaitingPolicy() []string {
+	if s.hasLostVerifier(s.Level()) {
+		return []string{"**"} // the pattern for all repositories
+	}
+
+	hasPolicy := func(repository string) bool { return s.policyFor(repository) != nil }
+	return slices.DeleteFunc(slices.Clone(s.recovery.GetHeld()), hasPolicy)
+}
+
 // checkPolicyKnown refuses a push to a repository that may have lost its policy in a restore. That policy
 // might have staged the push, which would otherwise reach all groups at once.
 func (s *state) checkPolicyKnown(repository string) *Refusal {

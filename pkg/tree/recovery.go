@@ -518,6 +518,7 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		if order.GetWithoutPolicies() {
 			r.Held = nil
+			r.LostVerifiers = nil
 			r.WithoutPolicies = true
 		}
 		for _, rival := range order.GetReplace() {
@@ -536,8 +537,7 @@ func (l *leadership) amendRecovery(ctx context.Context, actor string, order *tre
 func (l *leadership) addBlockers(report *treev1.RecoveryReport) {
 	snap := l.node.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
-	held := slices.Clone(snap.Recovery().GetHeld())
-	report.Held = slices.DeleteFunc(held, func(repo string) bool { return hasPolicy(snap, repo) })
+	report.Held = snap.AwaitingPolicy()
 	// Merged names the kinds of settings that were newer in the groups, and are already taken back.
 	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
 	if report.GetFinished() && snap.Level() >= feature.UndecidedTags {

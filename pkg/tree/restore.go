@@ -210,9 +210,10 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	}
 
 	// The records do not show that a policy has required a verifier, but the configuration does.
-	isUnused := func(name string) bool { return !requiresVerifier(saved, name) && !requiresVerifier(n.Catalog(), name) }
-	if slices.ContainsFunc(n.cfg.Verifiers, isUnused) {
-		state.Held = []string{"**"} // the pattern for all repositories
+	for _, name := range n.cfg.Verifiers {
+		if !saved.RequiresVerifier(name) && !n.Catalog().RequiresVerifier(name) {
+			state.LostVerifiers = append(state.LostVerifiers, name)
+		}
 	}
 
 	// If the catalog was saved at headquarters, its members are the former headquarters. Store their
@@ -226,11 +227,6 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	}
 	state.FormerAddresses = slices.Compact(slices.Sorted(slices.Values(state.FormerAddresses)))
 	return state
-}
-
-// requiresVerifier reports whether any policy of a catalog requires the named verifier.
-func requiresVerifier(snap *catalog.Snapshot, name string) bool {
-	return slices.ContainsFunc(snap.Policies(), func(p *catalogv1.Policy) bool { return slices.Contains(p.GetRequire(), name) })
 }
 
 // unreplacedAddresses returns the addresses of the former headquarters if no group has followed its successor yet,

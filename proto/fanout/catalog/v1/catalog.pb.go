@@ -10492,7 +10492,10 @@ type Recovery struct {
 	FinishedAt *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=finished_at,json=finishedAt,proto3" json:"finished_at,omitempty"`
 	// former_alive is an address at which the old headquarters answered after finished_at, and before any group had
 	// followed the restored one. The phase then returns to PHASE_WAITING. It requires feature level 11.
-	FormerAlive   string `protobuf:"bytes,11,opt,name=former_alive,json=formerAlive,proto3" json:"former_alive,omitempty"`
+	FormerAlive string `protobuf:"bytes,11,opt,name=former_alive,json=formerAlive,proto3" json:"former_alive,omitempty"`
+	// lost_verifiers are the verifiers that the leader had at the restore, and that no policy has required since. Any
+	// policy may have lost them, so new images wait in all repositories. This field requires feature level 12.
+	LostVerifiers []string `protobuf:"bytes,12,rep,name=lost_verifiers,json=lostVerifiers,proto3" json:"lost_verifiers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10602,6 +10605,13 @@ func (x *Recovery) GetFormerAlive() string {
 		return x.FormerAlive
 	}
 	return ""
+}
+
+func (x *Recovery) GetLostVerifiers() []string {
+	if x != nil {
+		return x.LostVerifiers
+	}
+	return nil
 }
 
 // SetRecovery replaces the Recovery of a group.
@@ -11745,7 +11755,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bDecision\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\tR\x05epoch\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x9f\x04\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xc6\x04\n" +
 	"\bRecovery\x127\n" +
 	"\x05phase\x18\x01 \x01(\x0e2!.fanout.catalog.v1.Recovery.PhaseR\x05phase\x12\x1e\n" +
 	"\n" +
@@ -11762,7 +11772,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vfinished_at\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"finishedAt\x12!\n" +
-	"\fformer_alive\x18\v \x01(\tR\vformerAlive\"m\n" +
+	"\fformer_alive\x18\v \x01(\tR\vformerAlive\x12%\n" +
+	"\x0elost_verifiers\x18\f \x03(\tR\rlostVerifiers\"m\n" +
 	"\x05Phase\x12\x15\n" +
 	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rPHASE_LOADING\x10\x01\x12\x11\n" +

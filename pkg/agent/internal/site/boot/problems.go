@@ -1,7 +1,6 @@
 package boot
 
 import (
-	"slices"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
@@ -71,13 +70,8 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 		out = append(out, causes.PredecessorRuns(addrs))
 	}
 
-	// A restore may have lost the policies of some repositories, which Recovery.Held lists. Pushes to such a
-	// repository wait until it has a policy again.
-	snap := l.Node.Catalog()
-	hasPolicy := func(repo string) bool { return snap.PolicyFor(repo) != nil }
-	withoutPolicy := slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), hasPolicy)
-	if len(withoutPolicy) > 0 {
-		out = append(out, causes.PolicyLost(withoutPolicy))
+	if waiting := l.Node.Catalog().AwaitingPolicy(); len(waiting) > 0 {
+		out = append(out, causes.PolicyLost(waiting))
 	}
 	return out
 }
