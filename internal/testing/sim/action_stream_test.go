@@ -26,25 +26,34 @@ type actionStream struct {
 // streamPatience is how long an action of a stream waits for its locks and its image.
 const streamPatience = 3 * time.Second
 
-// startStream draws about half of the kinds of actions, at their usual rates.
+// startStream draws about half of the kinds of actions, at their usual rates. It draws all those of a verifier.
 func (s *sim) startStream(r *rand.Rand) *actionStream {
 	x := &actionStream{interrupted: make(chan struct{})}
 	x.clients = &sim{runState: s.runState, interrupted: x.interrupted}
 	kinds := filter(actions, func(kind) bool { return r.IntN(2) == 0 })
-	x.running.Go(func() {
-		for number := len(s.schedule); !x.stopped.Load(); s.sleep(time.Second) {
-			for _, row := range kinds {
-				if r.IntN(3600) >= row.perHour {
-					continue
-				}
 
-				// The length of a pause depends on the earlier actions. So an action takes its number and its generator
-				// during a pause, too. Otherwise -sim.skip would change all later ones.
-				details := rand.New(rand.NewPCG(r.Uint64(), 0))
-				if !x.paused.Load() {
-					x.begin(s, number, row, details)
-				}
-				number++
+	number := len(s.schedule)
+	drawSecond := func(r *rand.Rand, kinds []kind) {
+		for _, row := range kinds {
+			if r.IntN(3600) >= row.perHour {
+				continue
+			}
+
+			// The length of a pause depends on the earlier actions. So an action takes its number and its generator
+			// during a pause, too. Otherwise -sim.skip would change all later ones.
+			details := rand.New(rand.NewPCG(r.Uint64(), 0))
+			if !x.paused.Load() {
+				x.begin(s, number, row, details)
+			}
+			number++
+		}
+	}
+
+	x.running.Go(func() {
+		for ; !x.stopped.Load(); s.sleep(time.Second) {
+			drawSecond(r, kinds)
+			if s.verifier != nil {
+				drawSecond(s.verifier.badDayDraws, verifierWorkloads)
 			}
 		}
 	})

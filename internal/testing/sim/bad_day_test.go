@@ -296,6 +296,10 @@ func (d *badDay) recover() {
 	if former != nil {
 		d.letReturn(former)
 	}
+	if d.verifier != nil {
+		r := d.verifier.badDayDraws
+		d.requireVerifierAgain(r, pick(r, verifiedRepositories...))
+	}
 	d.cleanUp(d.r)
 	d.pushLatest()
 	d.converge()

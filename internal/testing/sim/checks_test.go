@@ -425,6 +425,7 @@ func (s *sim) convergeAt(sites []*site) {
 	})
 	s.until("all sites are synced", func() error { return s.reportedSynced(sites...) })
 	s.must(s.equalAt(sites))
+	s.locked(s.checkOnlyAdmitted)
 	s.checkLinks()
 	s.say("%d of %d sites have converged", len(sites), len(s.sites))
 }

@@ -229,6 +229,7 @@ func (t *site) checkPullable() {
 		}
 	}
 	t.checkPrivate()
+	t.checkOnlyAdmitted()
 }
 
 // checkPrivate checks that no staged image can be pulled before its wave, if the group wants that. s.mu is held.

@@ -59,6 +59,12 @@ const (
 	pullForbidden         situation = "a client's login is not enough"
 	pullNotEntitled       situation = "a client asks in vain for an image that is staged or withdrawn"
 	pullExplained         situation = "a pull fails with a reason"
+
+	verifierAtHeadquarters situation = "headquarters has a verifier"
+	verifierHangs          situation = "the verifier hangs"
+	verifierRefuses        situation = "the verifier refuses an image"
+	admittedLater          situation = "the verifier admits an image that it would have refused at first"
+	commandLacksVerdict    situation = "a command is refused, since its image lacks a verdict"
 )
 
 var situations = []situation{
@@ -67,6 +73,7 @@ var situations = []situation{
 	severalMasters, fullMasterWithdrawn, pushedAtLaggingMaster,
 	drillFinished, mistakenTakeover, standbyTookOver, lostDuringRollout, lostDuringFault, lostWithProvinceAway, tagDecided, imageLost,
 	imagePulled, pulledOnDemand, pullForbidden, pullNotEntitled, pullExplained,
+	verifierAtHeadquarters, verifierHangs, verifierRefuses, admittedLater, commandLacksVerdict,
 }
 
 // allMarks returns each mark that exists, at zero.
@@ -75,7 +82,7 @@ func allMarks() marks.Counts {
 	for _, name := range situations {
 		c.Add(marks.Situation, string(name), 0)
 	}
-	for _, row := range slices.Concat(actions, masterFaults) {
+	for _, row := range slices.Concat(actions, masterFaults, verifierWorkloads) {
 		c.Add(marks.Action, row.name, 0)
 	}
 	for i, a := range verbs {

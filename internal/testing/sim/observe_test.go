@@ -31,6 +31,7 @@ func (t *site) applied(p *process, index uint64, snap *catalog.Snapshot) {
 	for len(p.states) > 1 && time.Since(p.states[1].at) >= inFlight {
 		p.states = slices.Delete(p.states, 0, 1)
 	}
+	t.checkRecordsAdmitted(snap)
 	if t.group == s.hq() && index > s.observed {
 		s.observed = index
 		s.observe(snap)

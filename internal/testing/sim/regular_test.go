@@ -41,7 +41,7 @@ func TestRegularSeedsDrawEverything(t *testing.T) {
 			t.Errorf("no regular seed draws %q: choose other seeds", row.name)
 		}
 	}
-	for _, tree := range []situation{securedTree, harborAtHeadquarters} {
+	for _, tree := range []situation{securedTree, harborAtHeadquarters, verifierAtHeadquarters} {
 		if drawn[marks.Situation][string(tree)] == 0 {
 			t.Errorf("there is no regular seed in which %s: choose other seeds", tree)
 		}

@@ -18,10 +18,13 @@ const stagedProject = "prod/"
 
 func isStaged(repo string) bool { return strings.HasPrefix(repo, stagedProject) }
 
+func releasesPolicy() *catalogv1.Policy {
+	return &catalogv1.Policy{Name: "releases", Repositories: []string{stagedProject + "**"}, Delivery: "staged"}
+}
+
 func (s *sim) stageReleases() {
-	policy := &catalogv1.Policy{Name: "releases", Repositories: []string{stagedProject + "**"}, Delivery: "staged"}
 	s.command(s.hq(), "store the policy",
-		send(s.hq(), (*process).SetPolicies, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{policy}}))
+		send(s.hq(), (*process).SetPolicies, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{releasesPolicy()}}))
 }
 
 const plan = `apiVersion: fanout/v1

@@ -62,6 +62,8 @@ type runState struct {
 	founders []*site // of the groups that grow
 	spares   []*site
 	schedule []action
+	// verifier is nil unless the machines of headquarters have one.
+	verifier *verifier
 	// pullSettings are part of each apply.
 	pullSettings []*catalogv1.GroupConfig
 	// stopWatching ends the periodic checks.

@@ -140,6 +140,7 @@ func (s *sim) draw(seed uint64) {
 	s.drawTree(rand.New(rand.NewPCG(seed, 1)))
 	s.twoMounts = rand.New(rand.NewPCG(seed, 0)).IntN(3) == 0
 	s.schedule = s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+	s.drawVerifier(rand.New(rand.NewPCG(seed, 8)), *length)
 }
 
 func runSeed(t *testing.T, seed uint64) {
@@ -300,20 +301,31 @@ func (s *sim) drawSchedule(r *rand.Rand, length time.Duration) (schedule []actio
 		factors = append(factors, slices.Repeat([]float64{1}, len(masterFaults))...)
 	}
 	for i, row := range kinds {
-		r := rand.New(rand.NewPCG(r.Uint64(), 0))
-		perHour := float64(row.perHour) * factors[i]
-		next := func() time.Duration { return time.Duration(r.ExpFloat64() / perHour * float64(time.Hour)) }
-		for at := time.Duration(0); perHour > 0; {
-			if at += next(); at >= length {
-				break
-			}
-			a := row.draw(s, rand.New(rand.NewPCG(r.Uint64(), 0)))
-			a.kind, a.at = row.name, at.Round(time.Millisecond)
-			schedule = append(schedule, a)
-		}
+		schedule = append(schedule, s.drawActions(r, row, float64(row.perHour)*factors[i], length)...)
 	}
-	slices.SortStableFunc(schedule, func(a, b action) int { return cmp.Compare(a.at, b.at) })
+	sortByTime(schedule)
 	return schedule
+}
+
+// drawActions returns the actions of one kind. It takes one number from the generator, however many they are.
+func (s *sim) drawActions(r *rand.Rand, row kind, perHour float64, length time.Duration) (list []action) {
+	r = rand.New(rand.NewPCG(r.Uint64(), 0))
+	for at := time.Duration(0); perHour > 0; {
+		at += time.Duration(r.ExpFloat64() / perHour * float64(time.Hour))
+		if at >= length {
+			break
+		}
+
+		a := row.draw(s, rand.New(rand.NewPCG(r.Uint64(), 0)))
+		a.kind = row.name
+		a.at = at.Round(time.Millisecond)
+		list = append(list, a)
+	}
+	return list
+}
+
+func sortByTime(schedule []action) {
+	slices.SortStableFunc(schedule, func(a, b action) int { return cmp.Compare(a.at, b.at) })
 }
 
 // drawFactors returns by how much the rate of each action is multiplied in a run.

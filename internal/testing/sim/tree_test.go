@@ -262,6 +262,9 @@ func (t *site) config(dataDir string) string {
 	} else if !t.s.expires {
 		line("publish: {deletes: propagate}")
 	}
+	if g.parent == nil && t.s.verifier != nil {
+		line("%s", verifierConfig)
+	}
 	if g.fallback {
 		line("  fallbackParents: %s", t.s.hq().addresses(fabricPort))
 	}
@@ -340,6 +343,7 @@ func (t *site) boot() {
 	s.must(err)
 	p.Env.Shrink = s.shrink
 	p.Env.SeparateMounts = s.twoMounts
+	p.Env.Programs = verifierProgram{site: t, process: p}
 	p.Env.Applied = func(index uint64, state any) { t.applied(p, index, state.(*catalog.Snapshot)) }
 	p.Env.WrapRegistry = func(h http.Handler) http.Handler { return t.registry.(*embedded).wrap(p, h) }
 	a, err := agent.NewSupervisor(cfg, agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()})
