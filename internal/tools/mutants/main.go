@@ -260,6 +260,22 @@ var mutants = []mutant{
 		broken:    "time.Now().Add(ttl + time.Hour)",
 		sim:       "TestWavesAwaitHealth", simSays: "stops at the canary: ",
 	},
+	{
+		guarantee: "only admitted images leave headquarters: miss no verdict",
+		file:      "pkg/catalog/admission.go",
+		old:       "if !s.isAdmitted(digest, name) {",
+		broken:    "if false {",
+		pkg:       "./pkg/catalog", test: "TestAdmission_EachVerifierCounts",
+		says: "<nil>, want ",
+		sim:  "TestOnlyAdmittedImagesLeave", simSays: "verified: ",
+	},
+	{
+		guarantee: "only admitted images leave a restored headquarters: trust the policies of the backup",
+		file:      "pkg/catalog/admission.go",
+		old:       "len(s.recovery.GetLostVerifiers()) > 0",
+		broken:    "false",
+		sim:       "TestRuleOutlivesRestore", simSays: "verified: ",
+	},
 }
 
 func main() {
