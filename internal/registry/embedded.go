@@ -18,7 +18,8 @@ const SpoolRepository = "fanout/spool"
 // login.
 type EmbeddedAuth struct {
 	// Htpasswd is the path of a file with users and bcrypt hashes, as "htpasswd -B" writes it. These users may
-	// do everything. The file is read again when it changes. If the path is empty, there are no such users.
+	// do everything, unless MayPush is set. The file is read again when it changes. If the path is empty, there are
+	// no such users.
 	Htpasswd string
 	// AnonymousPull allows pulls without credentials, and also with wrong credentials.
 	AnonymousPull bool
@@ -27,6 +28,12 @@ type EmbeddedAuth struct {
 	// and delete there. repository is empty for a request that concerns no repository. The server's TLS
 	// configuration must ask clients for certificates.
 	Certificate func(cs tls.ConnectionState, repository string, push bool) error
+	// CertificateUser, if set, returns the name of the user whose certificate Certificate has accepted.
+	// Notifications name that user.
+	CertificateUser func(cs tls.ConnectionState) string
+	// MayPush, if set, returns nil if a user of Htpasswd may push and delete in a repository. Otherwise the client
+	// gets the text of the error. If that error wraps ErrUnavailable, the client is told to try again.
+	MayPush func(user, repository string) error
 }
 
 // EmbeddedPulls restricts who may pull from an Embedded registry, and defines accounts that may only pull.

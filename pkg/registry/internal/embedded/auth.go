@@ -17,9 +17,11 @@ import (
 
 // Auth defines who may use a Registry. registry.EmbeddedAuth describes the fields.
 type Auth struct {
-	Htpasswd      string
-	AnonymousPull bool
-	Certificate   func(cs tls.ConnectionState, repository string, push bool) error
+	Htpasswd        string
+	AnonymousPull   bool
+	Certificate     func(cs tls.ConnectionState, repository string, push bool) error
+	CertificateUser func(cs tls.ConnectionState) string
+	MayPush         func(user, repository string) error
 }
 
 // Pulls restricts pulls, and defines the accounts that may only pull. registry.EmbeddedPulls describes the
@@ -32,7 +34,7 @@ type Pulls struct {
 
 // gate authorizes requests according to Auth and Pulls. There are four kinds of clients:
 //
-//	a user of the htpasswd file   may do everything
+//	a user of the htpasswd file   may read everything, and push where Auth.MayPush allows it
 //	a user with a certificate     may do what Auth.Certificate allows
 //	a pull account                may read its repositories, and do what anybody may
 //	anybody                       may read with AnonymousPull, and do everything without an Auth,
@@ -151,6 +153,11 @@ var (
 	errAccountScope  = errors.New("this account may not pull from this repository")
 )
 
+// pushRefusal is the reason for which Auth.MayPush has refused a user whose password is correct.
+type pushRefusal struct{ error }
+
+func (p pushRefusal) Unwrap() error { return p.error }
+
 // wrap returns a handler that refuses unauthorized requests, and serves the token endpoint. Requests from
 // clients in this process are always allowed.
 func (g *gate) wrap(next http.Handler) http.Handler {
@@ -176,8 +183,20 @@ func (g *gate) wrap(next http.Handler) http.Handler {
 		}
 
 		mayRead := func(repo string) bool { return g.mayRead(caller, repo, rules) }
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), readableKey{}, mayRead)))
+		ctx := context.WithValue(r.Context(), readableKey{}, mayRead)
+		ctx = context.WithValue(ctx, userKey{}, caller.user)
+		next.ServeHTTP(w, r.WithContext(ctx))
 	})
+}
+
+// userKey is a key in the context of a request. Its value is the name of the user who has sent the request.
+type userKey struct{}
+
+// userOf returns the name of the user whose password or certificate has allowed a request. It returns "" if the
+// request needed neither.
+func userOf(ctx context.Context) string {
+	user, _ := ctx.Value(userKey{}).(string)
+	return user
 }
 
 // readableKey is a key in the context of a request. Its value is a function that reports whether the client
@@ -264,19 +283,26 @@ func (g *gate) authorizeByCredentials(r *http.Request, rules *pullRules, repo st
 	if err != nil {
 		return caller, err
 	}
-	if caller.isUser {
-		return caller, nil
-	}
 
-	// A refused certificate does not decide yet, since the other credentials may still allow the request.
-	var certRefusal error
+	// A refused password or certificate does not decide yet, since the other credentials may still allow the
+	// request.
+	var passwordRefusal, certRefusal error
+	if caller.isUser {
+		passwordRefusal = g.authorizeUser(r, caller.user)
+		if passwordRefusal == nil {
+			return caller, nil
+		}
+	}
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && g.Certificate != nil {
 		certRefusal = g.Certificate(*r.TLS, repositoryOf(r), isPush(r))
 		if certRefusal == nil {
-			return client{isUser: true}, nil
+			return g.clientOfCertificate(*r.TLS), nil
 		}
 	}
 
+	if passwordRefusal != nil {
+		return caller, passwordRefusal
+	}
 	if caller.account != "" {
 		return caller, g.authorizeAccount(r, rules, caller.account, repo)
 	}
@@ -292,6 +318,27 @@ func (g *gate) authorizeByCredentials(r *http.Request, rules *pullRules, repo st
 		return caller, certRefusal
 	}
 	return caller, g.refusalWithoutLogin(r)
+}
+
+// authorizeUser returns an error unless a user of the htpasswd file may send the request. A mount counts as a
+// push to the repository that gets the blob.
+func (g *gate) authorizeUser(r *http.Request, user string) error {
+	if !isPush(r) || g.MayPush == nil {
+		return nil
+	}
+	if err := g.MayPush(user, repositoryOf(r)); err != nil {
+		return pushRefusal{err}
+	}
+	return nil
+}
+
+// clientOfCertificate returns the client whose certificate Auth.Certificate has accepted.
+func (g *gate) clientOfCertificate(cs tls.ConnectionState) client {
+	caller := client{isUser: true}
+	if g.CertificateUser != nil {
+		caller.user = g.CertificateUser(cs)
+	}
+	return caller
 }
 
 // authorizeAccount returns an error unless a pull account may send the request. repo is the repository that

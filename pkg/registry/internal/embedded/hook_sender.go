@@ -53,6 +53,12 @@ type hookEvent struct {
 	Action    string      `json:"action"`
 	Target    hookTarget  `json:"target"`
 	Request   hookRequest `json:"request"`
+	Actor     hookActor   `json:"actor,omitzero"`
+}
+
+// hookActor is the user who has made a change.
+type hookActor struct {
+	Name string `json:"name"`
 }
 
 type hookTarget struct {
@@ -186,6 +192,7 @@ func (s *hookSender) newEvent(r *http.Request, response http.Header, repo, refer
 			Method:    r.Method,
 			UserAgent: r.UserAgent(),
 		},
+		Actor: hookActor{Name: userOf(r.Context())},
 	}
 	if oci.ValidDigest(reference) {
 		event.Target.Digest = reference

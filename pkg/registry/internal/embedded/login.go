@@ -10,12 +10,15 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/probe"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // client identifies the sender of a request. The zero value is a client that has presented no credentials.
 type client struct {
 	// isUser is true for a user of the htpasswd file, and for a client with an accepted certificate.
 	isUser bool
+	// user is the name of that user. It may be empty for a certificate.
+	user string
 	// account is the name of the client's pull account, if it has one.
 	account string
 	// hasAnonymousToken is true if the client has sent the token that is issued without a password.
@@ -43,8 +46,8 @@ func (g *gate) authenticate(r *http.Request, rules *pullRules) (client, error) {
 
 	// A token does not contain the kind of its owner, so try the users and then the pull accounts.
 	if g.users != nil {
-		if _, ok := g.tokens.owner(token, g.users.Get(), g.env.Now()); ok {
-			return client{isUser: true}, nil
+		if name, ok := g.tokens.owner(token, g.users.Get(), g.env.Now()); ok {
+			return client{isUser: true, user: name}, nil
 		}
 	}
 	if name, ok := g.tokens.owner(token, rules.accounts, g.env.Now()); ok {
@@ -72,7 +75,7 @@ func (g *gate) verifyPassword(ctx context.Context, rules *pullRules, name, passw
 		return client{}, nil, err
 	}
 	if hash != nil {
-		return client{isUser: true}, hash, nil
+		return client{isUser: true, user: name}, hash, nil
 	}
 
 	// A user and a pull account may have the same name. The password is not the user's, so try the account.
@@ -98,6 +101,7 @@ func verifyAccount(ctx context.Context, rules *pullRules, name, password string)
 // specification, and is one of these:
 //
 //   - 429 if the registry is too busy to check the password.
+//   - 503 if the user's rights are not known at the moment.
 //   - 403 if another login would not help.
 //   - 401 with a challenge that tells the client how to log in, with a token or with Basic authentication.
 //   - A redirect, if the registry needs the client's port for that challenge: see askForPort.
@@ -108,6 +112,10 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, rules *pullRules, 
 	case errors.Is(err, htpasswd.ErrBusy):
 		status = http.StatusTooManyRequests
 		code = "TOOMANYREQUESTS"
+		w.Header().Set("Retry-After", "5")
+	case errors.Is(err, registry.ErrUnavailable):
+		status = http.StatusServiceUnavailable
+		code = "UNAVAILABLE"
 		w.Header().Set("Retry-After", "5")
 	case !g.anotherLoginMayHelp(r, rules, err):
 		status = http.StatusForbidden
@@ -139,8 +147,9 @@ func (g *gate) anotherLoginMayHelp(r *http.Request, rules *pullRules, err error)
 	if !g.hasLoginsFor(r, rules) {
 		return false
 	}
-	// The push of a pull account is refused for good.
-	if errors.Is(err, errAccountPushes) {
+	// A push with a correct login is refused for good. After a challenge, the client would send the same login again,
+	// and then report a wrong password in place of the reason.
+	if errors.Is(err, errAccountPushes) || errors.As(err, new(pushRefusal)) {
 		return false
 	}
 
@@ -155,7 +164,7 @@ func (g *gate) anotherLoginMayHelp(r *http.Request, rules *pullRules, err error)
 // hasLoginsFor reports whether the registry has a kind of login that could allow the request r.
 func (g *gate) hasLoginsFor(r *http.Request, rules *pullRules) bool {
 	if g.users != nil {
-		return true // the users of the htpasswd file may do everything
+		return true // a user of the htpasswd file may be allowed to do anything
 	}
 	// Pull accounts help only with reads. A request for a token counts as a read, whatever its method is.
 	isRead := !isPush(r) || r.URL.Path == tokenPath
