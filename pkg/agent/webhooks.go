@@ -182,6 +182,7 @@ func (a *Agent) notePushEvent(ev registry.Event, eventTime time.Time) (isOwnPut 
 	isOwnPut = byAgent && a.refs.HasJustPut(ref, ev.Digest)
 	a.refs.NotePush(ref, refs.Push{At: eventTime, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 	a.history.StorePush(ref, ev.Digest, eventTime)
+	a.publisher.ReportPusher(ref, ev.Digest, ev.Actor)
 	return isOwnPut
 }
 

@@ -62,6 +62,7 @@ const zh = {
   "Published": "已发布",
   "Admitted": "已放行",
   "Refused": "被校验器拒绝",
+  "Pushed": "已推送",
   "PushOverwritten": "推送被覆盖",
   "RateOverridden": "速率已临时调整",
   "RateOverrideEnded": "临时调速已结束",

@@ -482,6 +482,7 @@ export const translations = {
   "push-of-referrers": ["{0} 有该镜像的关联制品（如签名），自 {1} 起一直未发布", "%s has referrers of it, such as a signature, that are not published since %s"],
   "push-unnamed": ["{0} 有一个尚未发布的镜像", "%s shows an image that is not published"],
   "push-unread": ["{0} 自 {1} 起无法读取该标签，无法确认是否有新推送", "%s can't read it since %s, so newer pushes are not known"],
+  "pushed-by": ["{0}，由 {1} 推送"],
   "pushed-here": ["在本站点推送", "pushed here"],
   "pushed-over-release": ["{0} 在该站点被改为 {1}：请向该站点重新推送此版本，或跳过该站点", "%s was changed there meanwhile, and shows %s: push the release there again, or continue without it"],
   "pushes-lost": ["本站点有 {0} 个推送因冲突未被采用，尚待处理：见 fanoutctl conflicts"],

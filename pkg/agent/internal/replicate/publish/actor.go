@@ -3,6 +3,9 @@ package publish
 import (
 	"strings"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -42,4 +45,25 @@ func PushedBy(actor string) string {
 		return strings.TrimSuffix(user, ")")
 	}
 	return ""
+}
+
+// actorOfReferrers returns the actor under which new referrers are added to rec. A record has only one actor. If that
+// names who has pushed the image, it stays, so that a later signature does not erase the name.
+func actorOfReferrers(rec *catalogv1.Record, actor string) string {
+	if PushedBy(rec.GetPublishedBy()) != "" {
+		return rec.GetPublishedBy()
+	}
+	return actor
+}
+
+// ReportPusher adds an event that names the user who has pushed a digest to the embedded registry. The catalog has no
+// trace of a push that is replaced at once or is never published, and that registry has no log of its own. user is
+// empty if the push needed no login.
+func (p *Publisher) ReportPusher(ref catalog.Ref, digest, user string) {
+	if user == "" || p.Config.Registry.Type != "embedded" {
+		return
+	}
+	message := sentence.New("pushed-by", "%s, by %s", digest, user)
+	p.Events.AddSentence("Normal", "Pushed", []string{ref.String()}, message, "" /* errorText */)
+	p.Logger.Info("a user has pushed an image", "ref", ref.String(), "digest", digest, "actor", user)
 }

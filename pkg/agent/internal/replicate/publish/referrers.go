@@ -348,7 +348,7 @@ func (p *Publisher) AddReferrers(
 ) error {
 	ref := catalog.RefOf(rec)
 	propose := func(ctx context.Context) (*catalogv1.Record, error) {
-		return p.Propose(ctx, ref, rec, rec.GetTarget(), added, origin, rec.GetPushedAt().AsTime(), actor)
+		return p.Propose(ctx, ref, rec, rec.GetTarget(), added, origin, rec.GetPushedAt().AsTime(), actorOfReferrers(rec, actor))
 	}
 	published, err := p.Tracer.TracePublish(ctx, telemetry.SpanReferrers, ref, rec.GetTraceparent(), actor, propose)
 	if err != nil {
