@@ -188,6 +188,9 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 	if err := checkKnowsVerifiers(ctx, c, files.Policies); err != nil {
 		return err
 	}
+	if err := checkLimitIsKnown(ctx, c, files.Access); err != nil {
+		return err
+	}
 
 	call := func(req *adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error) {
 		resp, err := client.Call(ctx, c.ApplySettings, req)

@@ -108,3 +108,18 @@ func TestApply_RefusesWithoutAnAgent(t *testing.T) {
 		}
 	}
 }
+
+// Like an older headquarters, this one does not confirm the limit for passwords.
+func TestApply_LimitPasswordsAtOlderHeadquarters(t *testing.T) {
+	dir := settingsDir(t, 1, "Access", "{limitPasswords: true, bindings: [{role: admin, users: [ann]}]}")
+	files, err := filepath.Glob(filepath.Join(dir, "*"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range []string{"apply", "access apply"} {
+		args := append(strings.Fields(command), "-f", files[0], "--server", onSocket(t, &busyHeadquarters{}))
+		if r := runCtl(t, args...); r.code == 0 || !strings.Contains(r.err, "too old for limitPasswords") {
+			t.Errorf("%s: %+v", command, r)
+		}
+	}
+}

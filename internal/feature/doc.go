@@ -86,6 +86,7 @@
 //   - A group that had no images to receive does not count as a canary: see servesRelease.
 //
 // Level 12:
+//   - A table of roles counts as changed if only its limit for passwords differs: see Machine.hasSameRules.
 //   - The reason of a failed wave has the cause of the failure: see advancer.tooManyFailures.
 //   - An absent group gets the release only when it is back, and no group starts while an earlier wave is in doubt:
 //     see rollout_permit.go.

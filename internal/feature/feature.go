@@ -100,6 +100,8 @@ const (
 	// ContinuousChecks makes a rollout decide about each group when that group can take the release, stop all
 	// its clocks during a pause, and repeat checks during a wave. Its reasons carry the group that they are about.
 	ContinuousChecks = 12
+	// LimitPasswords lets the roles limit the passwords for pushes.
+	LimitPasswords = 12
 	// RevisionRanges makes a restored headquarters continue in a range of revisions that was never used.
 	RevisionRanges = 12
 	// RecoverWaves lets a restored rollout take back the groups that it has reached after the backup.

@@ -253,10 +253,13 @@ func Views(table *catalogv1.Access, p Person) (groups []string, all bool) {
 }
 
 // About returns a copy of the table that is reduced to what concerns a person: the person's bindings, and the
-// person's entries in the list of people. The copy also has the version and the setting AllowSelfApproval, but
-// no grants.
+// person's entries in the list of people. The copy also has the version and the settings AllowSelfApproval and
+// LimitPasswords, but no grants.
 func About(table *catalogv1.Access, p Person) *catalogv1.Access {
 	out := &catalogv1.Access{Version: table.GetVersion(), AllowSelfApproval: table.GetAllowSelfApproval()}
+	if table.GetLimitPasswords() {
+		out.LimitPasswords = new(true)
+	}
 
 	for _, b := range table.GetBindings() {
 		if bindsPerson(b, p) {

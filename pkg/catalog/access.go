@@ -64,15 +64,24 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		return err
 	}
 
-	// At headquarters, next always has a new version, so only the rules can show that nothing changes. Decided
-	// means that roles and grants have been set before.
-	hasSameRules := m.isHeadquarters && m.access.GetDecided() && haveSameRules(m.access, next)
-	if hasSameRules || proto.Equal(m.access, next) {
+	// At headquarters, next always has a new version, so only the rules can show that nothing changes.
+	keepsRules := m.isHeadquarters && m.hasSameRules(next)
+	if keepsRules || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
 	}
 
 	m.putAccess(next)
 	return nil
+}
+
+// hasSameRules reports whether roles and grants have been set before, and allow the same actions as those in next.
+func (m *Machine) hasSameRules(next *catalogv1.Access) bool {
+	// Older members don't see the limit for passwords, and all members must decide alike.
+	changesLimit := m.access.GetLimitPasswords() != next.GetLimitPasswords()
+	if changesLimit && m.level >= feature.LimitPasswords {
+		return false
+	}
+	return m.access.GetDecided() && haveSameRules(m.access, next)
 }
 
 // completeAccess turns the roles and grants in next into the next version of the table of headquarters.
@@ -156,8 +165,8 @@ func samePeople(a, b *catalogv1.Access) bool {
 	return proto.Equal(&catalogv1.Access{People: a.GetPeople()}, &catalogv1.Access{People: b.GetPeople()})
 }
 
-// haveSameRules reports whether two tables allow the same actions. It ignores the field People: see
-// AccessChanges.
+// haveSameRules reports whether two tables allow the same actions. It ignores the fields People and
+// LimitPasswords: see AccessChanges and Machine.hasSameRules.
 func haveSameRules(a, b *catalogv1.Access) bool {
 	rules := func(t *catalogv1.Access) *catalogv1.Access {
 		return &catalogv1.Access{Bindings: t.Bindings, Grants: t.Grants, AllowSelfApproval: t.AllowSelfApproval}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -210,6 +211,30 @@ func TestMayHave_FaultyGrant(t *testing.T) {
 			if got := MayHave(table, group, repository); got != want[i] {
 				t.Errorf("%s may have %s: %v", group, repository, got)
 			}
+		}
+	}
+}
+
+// A table that differs only in the limit for passwords is a change, but only once all members can see that.
+func TestSetAccess_LimitPasswords(t *testing.T) {
+	m := New()
+	m.Apply(&catalogv1.Command{Changes: []*catalogv1.Change{{Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: "e"}}}}})
+	limited := bob()
+	limited.LimitPasswords = new(true)
+
+	for i, tt := range []struct {
+		level uint32
+		table *catalogv1.Access
+		want  error
+	}{
+		{feature.LimitPasswords - 1, bob(), nil},
+		{feature.LimitPasswords - 1, limited, ErrUnchanged},
+		{feature.LimitPasswords, limited, nil},
+		{feature.LimitPasswords, limited, ErrUnchanged},
+		{feature.LimitPasswords, bob(), nil},
+	} {
+		if err := setAccess(m, tt.level, tt.table, 0); !errors.Is(err, tt.want) {
+			t.Errorf("step %d: got %v, want %v", i, err, tt.want)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func parseAccess(src *source, data []byte) (*catalogv1.Access, error) {
 
 	a := &catalogv1.Access{}
 	if _, spec, ok := doc.header("Access"); ok {
-		if o, isObject := spec.object("bindings", "grants", "people", "allowSelfApproval"); isObject {
+		if o, isObject := spec.object("bindings", "grants", "people", "allowSelfApproval", "limitPasswords"); isObject {
 			o.readAccess(a)
 		}
 	}
@@ -87,6 +87,9 @@ func (o object) readAccess(a *catalogv1.Access) {
 	}
 	if v, found := o.get("allowSelfApproval"); found {
 		a.AllowSelfApproval = v.boolean()
+	}
+	if v, found := o.get("limitPasswords"); found {
+		a.LimitPasswords = new(v.boolean())
 	}
 }
 

@@ -24,6 +24,8 @@ type Access struct {
 	Grants   []Grant   `json:"grants"`
 	// AllowSelfApproval means that the person who started a rollout may also approve it.
 	AllowSelfApproval bool `json:"allowSelfApproval"`
+	// LimitPasswords means that the roles also limit what a password may push at headquarters.
+	LimitPasswords bool `json:"limitPasswords,omitempty"`
 
 	// People lists the persons who have several names, or a name that resembles another person's name. Only
 	// headquarters has this list.
@@ -71,6 +73,7 @@ func AccessOf(access *catalogv1.Access) Access {
 		Bindings:          []Binding{},
 		Grants:            []Grant{},
 		AllowSelfApproval: access.GetAllowSelfApproval(),
+		LimitPasswords:    access.GetLimitPasswords(),
 	}
 
 	for _, b := range access.GetBindings() {
@@ -105,6 +108,9 @@ func AccessOf(access *catalogv1.Access) Access {
 func (d Access) Text(style Style) string {
 	var out strings.Builder
 	out.WriteString(d.bindingsText(style))
+	if d.LimitPasswords && len(d.Bindings) > 0 {
+		out.WriteString("\nRoles also limit the passwords for pushes at headquarters.\n")
+	}
 
 	if len(d.Grants) > 0 {
 		rows := make([][]cell, 0, len(d.Grants))

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -52,7 +53,10 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 		Policies: mergeDocuments(stored.Policies, given.Policies, pruned[KindPolicy]),
 		Plans:    mergeDocuments(stored.Plans, given.Plans, pruned[KindPlan]),
 		Groups:   mergeDocuments(stored.Groups, given.Groups, pruned[KindGroup]),
-		Access:   cmp.Or(given.Access, stored.Access),
+		Access:   stored.Access,
+	}
+	if given.Access != nil {
+		next.Access = MergeAccess(stored.Access, given.Access)
 	}
 	if err := next.CheckLimits(); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -77,6 +81,22 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 		merged.Requests.Access.Force = req.GetForce()
 	}
 	return merged, nil
+}
+
+// MergeAccess returns the Access document that is stored when a person applies given, which is nil to delete all
+// roles. It modifies neither argument.
+//
+// The document replaces the stored one, with one exception: the limit for passwords ends only if the document says
+// so. Otherwise the first file that an admin writes would end the limit that "fanoutctl init" has set.
+func MergeAccess(stored, given *catalogv1.Access) *catalogv1.Access {
+	mentionsLimit := given != nil && given.LimitPasswords != nil
+	if mentionsLimit || !stored.GetLimitPasswords() {
+		return given
+	}
+
+	merged := &catalogv1.Access{LimitPasswords: new(true)}
+	proto.Merge(merged, given)
+	return merged
 }
 
 // prunedKinds returns the kinds that a request prunes. To prune a kind is to delete its stored documents that the

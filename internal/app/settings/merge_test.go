@@ -86,3 +86,29 @@ func TestMerge_Refusals(t *testing.T) {
 		t.Errorf("with the checksum of other settings: %v", err)
 	}
 }
+
+// A file without limitPasswords keeps the stored value.
+func TestMerge_LimitPasswords(t *testing.T) {
+	roles := func(more string) Settings {
+		return read(t, doc("Access", "access", "{bindings: [{role: admin, users: [ann]}]"+more+"}"))
+	}
+	const on, off = ", limitPasswords: true", ", limitPasswords: false"
+	for _, tt := range []struct {
+		stored, given, want string
+		isLimited           bool
+	}{
+		{on, "", "Nothing to change", true},
+		{"", off, "Nothing to change", false},
+		{"", on, "Access access would be changed\n  +   limitPasswords: true", true},
+		{on, off, "Access access would be changed\n  -   limitPasswords: true", false},
+	} {
+		m, err := Merge(roles(tt.stored), roles(tt.given).Request())
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := view.AppliedOf(m.Response, true).Text(view.Style{})
+		if !strings.HasPrefix(got, tt.want) || m.Next.Access.GetLimitPasswords() != tt.isLimited {
+			t.Errorf("%q, then %q: got %q and %v", tt.stored, tt.given, got, m.Next.Access)
+		}
+	}
+}

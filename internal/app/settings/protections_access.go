@@ -28,6 +28,10 @@ func (l *lossReport) compareAccess(before, after *catalogv1.Access) {
 		return
 	}
 
+	if before.GetLimitPasswords() && !after.GetLimitPasswords() {
+		l.add("roles no longer limit the passwords for pushes; each password may push to every repository")
+	}
+
 	if after.GetAllowSelfApproval() && !before.GetAllowSelfApproval() {
 		l.add("an approval no longer needs a second person; the user who starts a rollout may approve it")
 	} else {

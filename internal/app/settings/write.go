@@ -234,7 +234,8 @@ func accessSpec(a *catalogv1.Access) any {
 		Grants            flowList `yaml:"grants,omitempty"`
 		People            flowList `yaml:"people,omitempty"`
 		AllowSelfApproval bool     `yaml:"allowSelfApproval,omitempty"`
-	}{AllowSelfApproval: a.GetAllowSelfApproval()}
+		LimitPasswords    bool     `yaml:"limitPasswords,omitempty"`
+	}{AllowSelfApproval: a.GetAllowSelfApproval(), LimitPasswords: a.GetLimitPasswords()}
 
 	for _, b := range a.GetBindings() {
 		spec.Bindings = append(spec.Bindings,

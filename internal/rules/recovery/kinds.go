@@ -131,6 +131,9 @@ func readRoles(t *catalogv1.Access) []setting {
 		Grants:            t.GetGrants(),
 		AllowSelfApproval: t.GetAllowSelfApproval(),
 	}
+	if t.GetLimitPasswords() {
+		roles.LimitPasswords = new(true)
+	}
 	return []setting{{value: roles}}
 }
 
@@ -140,6 +143,12 @@ func writeRoles(t *catalogv1.Access, list []setting) {
 	t.Bindings = roles.Bindings
 	t.Grants = roles.Grants
 	t.AllowSelfApproval = roles.AllowSelfApproval
+
+	// The limit for passwords is not signed, so a group could have removed it. A merge therefore never ends it.
+	if roles.GetLimitPasswords() {
+		t.LimitPasswords = new(true)
+	}
+
 	// Decided marks the roles and grants as set, even if there are none.
 	t.Decided = true
 }

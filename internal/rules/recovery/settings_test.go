@@ -94,3 +94,17 @@ func TestConfirm_IsBounded(t *testing.T) {
 		t.Errorf("the table has %d bytes", size)
 	}
 }
+
+// The limit for passwords is not signed. So a newer table can bring it, but can't end it.
+func TestMergeSettings_LimitPasswords(t *testing.T) {
+	for _, isLimitedInBackup := range []bool{false, true} {
+		own := restoredWith("a1 b1")
+		own.LimitPasswords = new(isLimitedInBackup)
+		newer := tableWith("old", 6, "a1 b1")
+		newer.LimitPasswords = new(!isLimitedInBackup)
+
+		if !afterRestore.MergeSettings(own, newer).GetLimitPasswords() {
+			t.Errorf("limited in the backup: %t; the merged table has no limit", isLimitedInBackup)
+		}
+	}
+}

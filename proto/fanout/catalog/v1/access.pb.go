@@ -72,9 +72,13 @@ type Access struct {
 	// merged names the kinds of settings that were newer than the backup from which headquarters was restored. At
 	// headquarters, these settings were recovered from the groups. A group below headquarters keeps its own settings
 	// of these kinds in place of its parent's. The field is not sent to children.
-	Merged        []string `protobuf:"bytes,171,rep,name=merged,proto3" json:"merged,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Merged []string `protobuf:"bytes,171,rep,name=merged,proto3" json:"merged,omitempty"`
+	// limit_passwords means that the roles also limit what a password may push to an embedded registry of headquarters.
+	// In a request, an absent value keeps the stored one. The field is not signed, since no group below acts on it.
+	// Members that don't know it keep it. Changing it requires feature level 12.
+	LimitPasswords *bool `protobuf:"varint,172,opt,name=limit_passwords,json=limitPasswords,proto3,oneof" json:"limit_passwords,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Access) Reset() {
@@ -231,6 +235,13 @@ func (x *Access) GetMerged() []string {
 		return x.Merged
 	}
 	return nil
+}
+
+func (x *Access) GetLimitPasswords() bool {
+	if x != nil && x.LimitPasswords != nil {
+		return *x.LimitPasswords
+	}
+	return false
 }
 
 // SettingOrigin names the access table from which a setting comes, or in which it was deleted.
@@ -1168,7 +1179,7 @@ var File_fanout_catalog_v1_access_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9d\x06\n" +
+	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe0\x06\n" +
 	"\x06Access\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12<\n" +
 	"\bbindings\x18\x02 \x03(\v2 .fanout.catalog.v1.AccessBindingR\bbindings\x120\n" +
@@ -1190,7 +1201,9 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\vpull_hashes\x18G \x03(\fR\n" +
 	"pullHashes\x12;\n" +
 	"\aorigins\x18\xaa\x01 \x03(\v2 .fanout.catalog.v1.SettingOriginR\aorigins\x12\x17\n" +
-	"\x06merged\x18\xab\x01 \x03(\tR\x06merged\"g\n" +
+	"\x06merged\x18\xab\x01 \x03(\tR\x06merged\x12-\n" +
+	"\x0flimit_passwords\x18\xac\x01 \x01(\bH\x00R\x0elimitPasswords\x88\x01\x01B\x12\n" +
+	"\x10_limit_passwords\"g\n" +
 	"\rSettingOrigin\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -1326,6 +1339,7 @@ func file_fanout_catalog_v1_access_proto_init() {
 	}
 	file_fanout_catalog_v1_budget_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
+	file_fanout_catalog_v1_access_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -67,7 +67,7 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	}
 
 	// If the change needs a higher feature level, wait for that level and start again with a new snapshot.
-	level, neededFor := requiredLevel(req)
+	level, neededFor := requiredLevel(req, snap.Access())
 	if snap.Level() < level {
 		if !s.Node.WaitForLevel(ctx, level) {
 			return nil, status.Errorf(codes.FailedPrecondition, "%s can't be stored yet: upgrade all members of %s first",
@@ -136,8 +136,13 @@ func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 
 // requiredLevel returns the highest feature level that the parts of a request need. neededFor names the part
 // that needs it, for an error message. The first match decides, so the cases must stay sorted by falling level.
-func requiredLevel(req *adminv1.CheckSettingsRequest) (level uint32, neededFor string) {
+// stored is the current access table.
+func requiredLevel(req *adminv1.CheckSettingsRequest, stored *catalogv1.Access) (level uint32, neededFor string) {
+	nextAccess := settings.MergeAccess(stored, req.GetAccess().GetAccess())
+
 	switch {
+	case nextAccess.GetLimitPasswords() != stored.GetLimitPasswords():
+		return feature.LimitPasswords, "limitPasswords"
 	case pull.AnyRequiresLogin(req.GetGroups().GetConfigs()):
 		return feature.PullAccounts, "settings that require a login for pulls"
 	case req.GetGroups() != nil:
@@ -305,7 +310,7 @@ func (s *SettingsHandlers) draftAccess(
 	}
 
 	current := c.draft.Result().Access()
-	next := req.GetAccess()
+	next := settings.MergeAccess(current, req.GetAccess())
 	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
 		return status.Error(codes.InvalidArgument, faults.Join(found))
 	}
