@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"math"
@@ -93,6 +94,9 @@ func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
 
 	if e.access, err = setup.LoadRegistryAccess(e.config, e.identity, e.rolesFor, e.logger); err != nil {
 		return nil, err
+	}
+	if setup.HasPasswordsForTree(e.config) {
+		e.access.Auth.MayPush = e.mayPushWithPassword
 	}
 
 	e.loadLastRoles()
@@ -285,6 +289,32 @@ func (e *hostedRegistry) rolesFor(conn tls.ConnectionState, isPush bool) (*catal
 	id, idErr := identity.ConnID(conn)
 	revokedErr := issuer.CheckRevoked(last, id, conn.PeerCertificates[0])
 	return last, cmp.Or(idErr, revokedErr)
+}
+
+// mayPushWithPassword returns an error unless a user of the htpasswd file may push to a repository. Without the
+// current roles, it allows the push only if the tree is known not to limit passwords.
+func (e *hostedRegistry) mayPushWithPassword(user, repository string) error {
+	current, whyUnavailable := e.currentRoles()
+	if whyUnavailable == nil {
+		return setup.CheckPasswordPush(current, e.config.Group, user, repository)
+	}
+	if e.mayLimitPasswords() {
+		return fmt.Errorf("%w: the roles of %s are not known: %s", registry.ErrUnavailable, user, wording.Of(whyUnavailable))
+	}
+	return nil
+}
+
+// mayLimitPasswords is for the time without current roles. It reports whether the tree limits passwords, or whether
+// that is not known. There are two sources: the last known roles, and those that a restore has loaded.
+func (e *hostedRegistry) mayLimitPasswords() bool {
+	last := e.lastRoles.Load()
+	var restored *catalogv1.Access
+	if a := e.agent(); a != nil && a.member.Replayed() {
+		restored = a.Node.Catalog().Access()
+	}
+
+	isKnown := last != nil || restored.GetDecided()
+	return !isKnown || last.GetLimitPasswords() || restored.GetLimitPasswords()
 }
 
 // currentRoles returns the access table of the running agent, or the reason why that table is not available.

@@ -135,9 +135,10 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		loops = append(loops, a.leftovers.Run)
 	}
 
-	// An embedded registry that accepts client certificates needs the roles, even while no agent runs.
+	// An embedded registry that checks roles needs them even while no agent runs.
 	auth := a.embedded.access.Auth
-	if acceptsCertificates := auth != nil && auth.Certificate != nil; acceptsCertificates {
+	checksRoles := auth != nil && (auth.Certificate != nil || auth.MayPush != nil)
+	if checksRoles {
 		suspendable = append(suspendable, func(ctx context.Context) { a.embedded.persistRoles(ctx, a.member) })
 	}
 	// Only an embedded registry has rules for pulls.

@@ -215,6 +215,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, checkRootKey(d.Config, isOnlySite)...)
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
+	checks = append(checks, d.checkPasswords()...)
 
 	// Check the registry, the duties of headquarters, and the sites below.
 	checks = append(checks, d.examineRegistry(ctx)...)

@@ -82,8 +82,30 @@ func LoadRegistryAccess(
 			}
 			return access.Check(roles, user, registryAction(cfg.Group, repository, push))
 		}
+		result.Auth.CertificateUser = certificateName
 	}
 	return result, CheckUsers(settings.Auth.Htpasswd)
+}
+
+// HasPasswordsForTree reports whether a site accepts pushes with a password that then travel to other sites. Only
+// such passwords can be limited by roles. A push below headquarters stays at its site, and must be possible while
+// headquarters is down and can't give anybody a role.
+func HasPasswordsForTree(cfg *config.Config) bool {
+	return cfg.Headquarters() && cfg.Registry.Type == "embedded" && cfg.Registry.Auth.Htpasswd != ""
+}
+
+// CheckPasswordPush returns an error unless the roles in table let a user of the htpasswd file push to a repository
+// of group. That user has the roles of a certificate with the same name.
+func CheckPasswordPush(table *catalogv1.Access, group, user, repository string) error {
+	if !table.GetLimitPasswords() {
+		return nil
+	}
+	return access.Check(table, PasswordUser(user), registryAction(group, repository, true /* push */))
+}
+
+// PasswordUser returns the person whom a name in the htpasswd file stands for. That is never access.Local.
+func PasswordUser(name string) access.Person {
+	return access.Person{Name: access.NameOf("" /* group */, name)}
 }
 
 // parseCertAndKey parses the contents of two files: a certificate and its key.
@@ -163,6 +185,15 @@ func certificateUser(id *identity.Source, group string, cs tls.ConnectionState) 
 		return p, fmt.Errorf("%s may use registries of %s only", peer.User, peer.Group)
 	}
 	return access.Person{Name: access.NameOf(peer.Group, peer.User)}, nil
+}
+
+// certificateName returns the name in a client certificate that certificateUser has accepted.
+func certificateName(cs tls.ConnectionState) string {
+	peer, err := identity.ConnID(cs)
+	if err != nil {
+		return ""
+	}
+	return access.NameOf(peer.Group, peer.User)
 }
 
 // warnRegistryCert returns a warning if the embedded registry's certificate names no host, since docker
