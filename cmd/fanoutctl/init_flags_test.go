@@ -51,7 +51,7 @@ func TestInit_AnyName(t *testing.T) {
 			continue
 		}
 		table, err := plan.ParseAccess("access.yaml", []byte(m.read("etc/access.yaml")))
-		if err != nil || !slices.Equal(table.GetBindings()[0].GetUsers(), []string{name}) {
+		if err != nil || !slices.Equal(table.GetBindings()[0].GetUsers(), []string{name}) || !table.GetLimitPasswords() {
 			t.Errorf("%s: %v, %v", name, table, err)
 		}
 	}

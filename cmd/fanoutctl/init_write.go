@@ -110,11 +110,11 @@ func (s *firstSite) writeSigningKeys() error {
 	return err
 }
 
-// writeFirstRoles writes the file that gives the user the role admin.
+// writeFirstRoles writes the file that gives the user the role admin, and lets the roles limit passwords.
 func (s *firstSite) writeFirstRoles() error {
 	// The name is quoted, because YAML could read it as a number.
 	roles := fmt.Sprintf("# Change it with: fanoutctl apply -f FILE\napiVersion: fanout/v1\nkind: Access\nmetadata: {name: default}\n"+
-		"spec:\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user)
+		"spec:\n  limitPasswords: true\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user)
 	return atomicfile.Replace(s.Access, []byte(roles), 0o600)
 }
 
