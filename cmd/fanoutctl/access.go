@@ -7,13 +7,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/docs/schemas"
 	"github.com/fanout-io/fanout/internal/app/settings"
-	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -76,7 +73,7 @@ func fetchAccess(ctx context.Context, c *client.Client) (*adminv1.AccessResponse
 // setAccess replaces the roles and grants, and prints the result. An empty request deletes all of them.
 func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
-		if err := checkLimitIsKnown(ctx, c, req.GetAccess()); err != nil {
+		if err := checkHeadquartersKnows(ctx, c, settings.Settings{Access: req.GetAccess()}); err != nil {
 			return err
 		}
 
@@ -88,28 +85,6 @@ func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) erro
 
 		return a.print(view.AccessOf(r.GetAccess()))
 	})
-}
-
-// checkLimitIsKnown returns an error if an Access document limits passwords, and headquarters is too old for that.
-// It would ignore the key and report a success, so a dry run finds that out first. doc may be nil.
-func checkLimitIsKnown(ctx context.Context, c *client.Client, doc *catalogv1.Access) error {
-	if !doc.GetLimitPasswords() {
-		return nil
-	}
-
-	// Force leaves it to the real call to refuse the roles.
-	dryRun := &adminv1.ApplySettingsRequest{Access: doc, DryRun: true, Force: true}
-	preview, err := client.Call(ctx, c.ApplySettings, dryRun)
-	if err != nil && status.Code(err) != codes.Unimplemented {
-		return err
-	}
-	if !preview.GetLimitsPasswords() {
-		return &advice.Error{
-			What: "headquarters is too old for limitPasswords, so nothing was changed",
-			Hint: "Upgrade all members of headquarters first.",
-		}
-	}
-	return nil
 }
 
 func (a *app) accessApplyCommand() *cobra.Command {

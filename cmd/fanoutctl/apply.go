@@ -185,10 +185,7 @@ type applyFunc func(*adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsRespon
 // apply sends the settings in files to headquarters. It starts again if somebody else changes the settings
 // between the preview and the real call.
 func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settings, opts applyFlags) error {
-	if err := checkKnowsVerifiers(ctx, c, files.Policies); err != nil {
-		return err
-	}
-	if err := checkLimitIsKnown(ctx, c, files.Access); err != nil {
+	if err := checkHeadquartersKnows(ctx, c, files); err != nil {
 		return err
 	}
 

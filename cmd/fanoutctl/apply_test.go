@@ -117,9 +117,16 @@ func TestApply_LimitPasswordsAtOlderHeadquarters(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, command := range []string{"apply", "access apply"} {
-		args := append(strings.Fields(command), "-f", files[0], "--server", onSocket(t, &busyHeadquarters{}))
+		args := append(strings.Fields(command), "-f", files[0], "--server", onSocket(t, &olderHeadquarters{}))
 		if r := runCtl(t, args...); r.code == 0 || !strings.Contains(r.err, "too old for limitPasswords") {
 			t.Errorf("%s: %+v", command, r)
 		}
 	}
+}
+
+// olderHeadquarters has the feature level from before limitPasswords.
+type olderHeadquarters struct{ busyHeadquarters }
+
+func (*olderHeadquarters) Members(context.Context, *adminv1.MembersRequest) (*adminv1.MembersResponse, error) {
+	return &adminv1.MembersResponse{Group: "hq", Level: 11}, nil
 }

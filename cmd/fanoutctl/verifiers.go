@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -12,39 +10,12 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/internal/text/advice"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // This file has the parts of commands that concern the verifiers of policies.
-
-var errTooOldForVerifiers = &advice.Error{
-	What: "a member of headquarters is too old for verifiers",
-	Hint: "Upgrade all members of headquarters first. To see their versions, run: fanoutctl member list",
-}
-
-// checkKnowsVerifiers returns an error if a policy requires a verifier, and a member of headquarters is too old for that.
-// An older leader would accept the policy, and ignore its verifiers.
-func checkKnowsVerifiers(ctx context.Context, c *client.Client, policies []*catalogv1.Policy) error {
-	if !slices.ContainsFunc(policies, func(p *catalogv1.Policy) bool { return len(p.GetRequire()) > 0 }) {
-		return nil
-	}
-
-	members, err := client.Call(ctx, c.Members, &adminv1.MembersRequest{})
-	if err != nil {
-		return err
-	}
-	// An agent of another group refuses the policies, and says where to apply them.
-	isHeadquarters := !strings.Contains(members.GetGroup(), "/")
-	if isHeadquarters && members.GetLevel() < feature.Verifiers {
-		return errTooOldForVerifiers
-	}
-	return nil
-}
 
 // admit admits the image of "publish --admit" without a verdict.
 func (a *app) admit(ctx context.Context, refs []string, reason string) error {
@@ -58,7 +29,7 @@ func (a *app) admit(ctx context.Context, refs []string, reason string) error {
 	return a.withClient(ctx, func(ctx context.Context, c *client.Client) error {
 		_, err := client.Call(ctx, c.Admit, &adminv1.AdmitRequest{Ref: refs[0], Reason: reason})
 		if status.Code(err) == codes.Unimplemented {
-			return errTooOldForVerifiers
+			return errHeadquartersTooOld("verifiers")
 		}
 		if err == nil {
 			fmt.Fprintf(a.stderr, "Admitted %s without a verdict.\n", refs[0])
@@ -87,12 +58,7 @@ func whileVerifierRuns[T any](a *app, call func() (T, error)) (T, error) {
 
 // runningVerifier returns the explanation in an error of an agent if it says that a verifier has not finished, or nil.
 func runningVerifier(err error) *treev1.Trouble {
-	var statusErr interface{ GRPCStatus() *status.Status }
-	if !errors.As(err, &statusErr) {
-		return nil
-	}
-
-	for _, detail := range statusErr.GRPCStatus().Details() {
+	for _, detail := range status.Convert(err).Details() {
 		if condition, ok := detail.(*treev1.Trouble); ok && condition.GetExactCause() == cause.VerifierRuns {
 			return condition
 		}

@@ -13316,12 +13316,9 @@ type ApplySettingsResponse struct {
 	// allows_removals means that the call approves removals that were not approved before.
 	AllowsRemovals bool `protobuf:"varint,5,opt,name=allows_removals,json=allowsRemovals,proto3" json:"allows_removals,omitempty"`
 	// checksum identifies the settings before the call.
-	Checksum string `protobuf:"bytes,6,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	// limits_passwords is the value of Access.limit_passwords after the call. An older agent, which ignores that
-	// setting, leaves it false.
-	LimitsPasswords bool `protobuf:"varint,7,opt,name=limits_passwords,json=limitsPasswords,proto3" json:"limits_passwords,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Checksum      string `protobuf:"bytes,6,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplySettingsResponse) Reset() {
@@ -13394,13 +13391,6 @@ func (x *ApplySettingsResponse) GetChecksum() string {
 		return x.Checksum
 	}
 	return ""
-}
-
-func (x *ApplySettingsResponse) GetLimitsPasswords() bool {
-	if x != nil {
-		return x.LimitsPasswords
-	}
-	return false
 }
 
 // SettingChange says what happens to one document.
@@ -16395,15 +16385,14 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fPlanDocument\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04file\x18\x02 \x01(\fR\x04file\x12\x1b\n" +
-	"\tfile_name\x18\x03 \x01(\tR\bfileName\"\xc6\x02\n" +
+	"\tfile_name\x18\x03 \x01(\tR\bfileName\"\x9b\x02\n" +
 	"\x15ApplySettingsResponse\x128\n" +
 	"\achanges\x18\x01 \x03(\v2\x1e.fanout.admin.v1.SettingChangeR\achanges\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12/\n" +
 	"\x13removed_protections\x18\x03 \x03(\tR\x12removedProtections\x126\n" +
 	"\aeffects\x18\x04 \x03(\v2\x1c.fanout.admin.v1.GroupEffectR\aeffects\x12'\n" +
 	"\x0fallows_removals\x18\x05 \x01(\bR\x0eallowsRemovals\x12\x1a\n" +
-	"\bchecksum\x18\x06 \x01(\tR\bchecksum\x12)\n" +
-	"\x10limits_passwords\x18\a \x01(\bR\x0flimitsPasswords\"\x95\x01\n" +
+	"\bchecksum\x18\x06 \x01(\tR\bchecksum\"\x95\x01\n" +
 	"\rSettingChange\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +

@@ -79,7 +79,6 @@ func (s *SettingsHandlers) applySettings(
 	resp.Warnings = change.warnings
 	resp.RemovedProtections = change.removedProtections
 	resp.Effects = change.effects
-	resp.LimitsPasswords = change.draft.Result().Access().GetLimitPasswords()
 	return resp, nil
 }
 
