@@ -4,7 +4,6 @@
 package verifier
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"time"
@@ -19,19 +18,6 @@ const (
 	MinTimeout = time.Second
 	MaxTimeout = time.Hour
 )
-
-// Config is an entry of the key verifiers in the configuration of an agent.
-type Config struct {
-	// Name is the name by which policies require the verifier.
-	Name string `yaml:"name"`
-	// Command is the absolute path of the program, followed by its arguments. The agent appends the image.
-	Command []string `yaml:"command"`
-	// Timeout limits one run. If it is 0, DefaultTimeout applies.
-	Timeout time.Duration `yaml:"timeout"`
-}
-
-// TimeoutOrDefault returns how long one run may take.
-func (c Config) TimeoutOrDefault() time.Duration { return cmp.Or(c.Timeout, DefaultTimeout) }
 
 var namePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$`)
 

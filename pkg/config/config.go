@@ -2,8 +2,6 @@ package config
 
 import (
 	"time"
-
-	"github.com/fanout-io/fanout/internal/verifier"
 )
 
 // ModeShadow is the value of Config.Mode with which the agent only compares and reports, and does not change
@@ -85,7 +83,7 @@ type Config struct {
 	Trust     Trust     `yaml:"trust"`
 	Access    Access    `yaml:"access"`
 	// Verifiers are the programs that policies can require to admit an image.
-	Verifiers []verifier.Config `yaml:"verifiers"`
+	Verifiers []Verifier `yaml:"verifiers"`
 
 	// These keys connect the agent with other systems.
 	Webhook  Webhook  `yaml:"webhook"`

@@ -1,10 +1,22 @@
 package config
 
 import (
+	"cmp"
 	"path/filepath"
+	"time"
 
 	"github.com/fanout-io/fanout/internal/verifier"
 )
+
+// Verifier is a program that decides whether an image may leave headquarters.
+type Verifier struct {
+	// Name is the name by which policies require the verifier.
+	Name string `yaml:"name"`
+	// Command is the absolute path of the program, followed by its arguments. The agent appends the image.
+	Command []string `yaml:"command"`
+	// Timeout limits one run. If it is 0, the limit is one minute.
+	Timeout time.Duration `yaml:"timeout"`
+}
 
 // validateVerifiers checks the key verifiers. It does not look for the programs, since an agent must start without
 // them, and then reports that they are missing.
@@ -17,7 +29,7 @@ func (c *Config) validateVerifiers(v *validator) {
 	isListed := map[string]bool{}
 	for i, entry := range c.Verifiers {
 		nameErr := verifier.CheckNames([]string{entry.Name})
-		timeout := entry.TimeoutOrDefault()
+		timeout := cmp.Or(entry.Timeout, verifier.DefaultTimeout)
 		switch {
 		case nameErr != nil:
 			v.failItem(key, i, "name: %v", nameErr)

@@ -14,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
-	"github.com/fanout-io/fanout/internal/verifier"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
@@ -130,7 +129,7 @@ func (v linesByKey) addHeadquarters(c *config.Config) {
 
 // addVerifiers adds a line for each verifier, with its name and its command. A file counts by its content, since
 // members must use equal keys and scripts, wherever they keep them.
-func (v linesByKey) addVerifiers(verifiers []verifier.Config) {
+func (v linesByKey) addVerifiers(verifiers []config.Verifier) {
 	var lines []string
 	for _, entry := range verifiers {
 		words := []string{entry.Name, programWord(entry.Command[0])}

@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/verifier"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
@@ -19,7 +18,7 @@ func TestChecksums_Verifiers(t *testing.T) {
 			}
 		}
 		command := []string{filepath.Join(dir, "verify"), "--key=" + filepath.Join(dir, "key"), "/dev/stdin"}
-		return Checksums(&config.Config{Verifiers: []verifier.Config{{Name: name, Command: command}}})["verifiers"]
+		return Checksums(&config.Config{Verifiers: []config.Verifier{{Name: name, Command: command}}})["verifiers"]
 	}
 
 	usual := sumOf("signed", "ELF 1", "ours")

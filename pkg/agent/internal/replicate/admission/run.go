@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/verifier"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/config"
 )
 
 const (
@@ -64,7 +65,8 @@ func (c *Checker) run(ctx context.Context, key checkKey) result {
 	}
 	defer gateway.close()
 
-	runCtx, cancel := context.WithTimeout(ctx, entry.TimeoutOrDefault())
+	timeout := cmp.Or(entry.Timeout, verifier.DefaultTimeout)
+	runCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	output := new(tail)
 	exitCode, err := c.runProgram(runCtx, entry, gateway, key.digest, output)
@@ -82,7 +84,7 @@ func (c *Checker) run(ctx context.Context, key checkKey) result {
 	case gateway.failure() != nil:
 		return result{registryErr: gateway.failure()}
 	case err != nil && errors.Is(runCtx.Err(), context.DeadlineExceeded):
-		return failed(fmt.Errorf("it did not finish within %v", entry.TimeoutOrDefault()))
+		return failed(fmt.Errorf("it did not finish within %v", timeout))
 	case err != nil:
 		return failed(err)
 	case exitCode == exitNotExecutable || exitCode == exitNotFound:
@@ -107,10 +109,10 @@ func (c *Checker) checkHasImage(ctx context.Context, key checkKey) error {
 }
 
 // find returns the configuration of a verifier. It fails unless its program exists.
-func (c *Checker) find(name string) (verifier.Config, error) {
-	i := slices.IndexFunc(c.Config.Verifiers, func(entry verifier.Config) bool { return entry.Name == name })
+func (c *Checker) find(name string) (config.Verifier, error) {
+	i := slices.IndexFunc(c.Config.Verifiers, func(entry config.Verifier) bool { return entry.Name == name })
 	if i < 0 {
-		return verifier.Config{}, errors.New("the configuration has no verifier with this name")
+		return config.Verifier{}, errors.New("the configuration has no verifier with this name")
 	}
 
 	entry := c.Config.Verifiers[i]
@@ -119,7 +121,7 @@ func (c *Checker) find(name string) (verifier.Config, error) {
 
 // runProgram runs the program of a verifier in a directory of its own, which has the login for the gateway.
 func (c *Checker) runProgram(
-	ctx context.Context, entry verifier.Config, gateway *gateway, digest string, output *tail,
+	ctx context.Context, entry config.Verifier, gateway *gateway, digest string, output *tail,
 ) (exitCode int, _ error) {
 	if err := os.MkdirAll(c.workDir(), 0o700); err != nil {
 		return 0, err
