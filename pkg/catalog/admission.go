@@ -12,10 +12,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// A policy can require verifiers, which are programs at the members of headquarters. A member that has seen a verifier
-// admit an image stores that as an admission. Only records carry images to other sites. So the machine keeps every
-// other image at headquarters by refusing the two changes that give a record a new image: a publish, and the start of
-// a rollout.
+// This file keeps an image at headquarters until the verifiers of its policy have admitted it. DESIGN.md in
+// pkg/agent/internal/replicate/admission describes the model.
 
 const (
 	// maxAdmissions is the number of admissions that headquarters keeps. The loss of an old one changes no record. It
@@ -114,7 +112,7 @@ func (s *state) verifiersToPublish(publish *catalogv1.Publish) []string {
 	// Only a person can bring back an earlier image without a verdict. A push of it may be a thief's, who has got the
 	// image out once before the policy existed.
 	isFromPerson := publish.GetOrigin() == ""
-	if isFromPerson && s.wasReleased(ref, digest) {
+	if isFromPerson && s.hasOrHadImage(ref, digest) {
 		return nil
 	}
 	return missing
@@ -123,23 +121,19 @@ func (s *state) verifiersToPublish(publish *catalogv1.Publish) []string {
 // VerifiersToPromote returns the verifiers that must still admit the image of a rollout's item, in the order of the
 // policy of its destination.
 func (s *Snapshot) VerifiersToPromote(item *catalogv1.RolloutItem) []string {
-	return s.verifiersToPromote(item)
-}
-
-func (s *state) verifiersToPromote(item *catalogv1.RolloutItem) []string {
 	digest := item.GetTarget().GetDigest()
 	missing := s.missingVerdicts(item.GetRepository(), digest)
-	if len(missing) == 0 || s.wasReleased(itemRef(item), digest) {
+	if len(missing) == 0 || s.hasOrHadImage(itemRef(item), digest) {
 		return nil
 	}
 	return missing
 }
 
-// wasReleased reports whether a ref has or had an image, so that the change to that image is a rollback or an undo. An
+// hasOrHadImage reports whether a ref has or had an image, so that the change to that image is a rollback or an undo. An
 // image that waits for its first promotion does not count.
 //
 // A pin moves no tag, and only keeps its image. So it is enough if any ref of its repository has or had the image.
-func (s *state) wasReleased(ref Ref, digest string) bool {
+func (s *state) hasOrHadImage(ref Ref, digest string) bool {
 	if PinnedDigest(ref.Tag) != "" {
 		return slices.ContainsFunc(s.recordsOf(ref.Repository), func(rec *catalogv1.Record) bool {
 			return SignedDigest(rec.Tag) == "" && slices.Contains(knownDigests(rec), digest)
@@ -161,9 +155,9 @@ func isOnlyStaged(rec *catalogv1.Record, digest string) bool {
 	return hasDigest(rec, digest) && !isGiven
 }
 
-// refuseWithoutVerdict refuses a change that gives an image to a ref, unless missing, the verifiers that have not
+// refuseUnadmittedImage refuses a change that gives an image to a ref, unless missing, the verifiers that have not
 // admitted the image, is empty.
-func (m *Machine) refuseWithoutVerdict(ref Ref, digest string, missing []string) *Refusal {
+func (m *Machine) refuseUnadmittedImage(ref Ref, digest string, missing []string) *Refusal {
 	// A restore can bring the policy to a group with older members, which accept the change. The agent of a newer member
 	// proposes no such change.
 	if len(missing) == 0 || m.level < feature.Verifiers {
@@ -173,17 +167,18 @@ func (m *Machine) refuseWithoutVerdict(ref Ref, digest string, missing []string)
 		ref, m.policyFor(ref.Repository).GetName(), missing[0], digest)
 }
 
-// refuseUnadmitted refuses a new rollout unless the verifiers have admitted all its images.
-func (m *Machine) refuseUnadmitted(rollout *catalogv1.Rollout) *Refusal {
+// refuseUnadmittedRollout refuses a new rollout unless the verifiers have admitted all its images.
+func (m *Machine) refuseUnadmittedRollout(rollout *catalogv1.Rollout) *Refusal {
 	for _, item := range rollout.Items {
-		if m.wasReleased(itemRef(item), item.Target.Digest) {
+		if m.hasOrHadImage(itemRef(item), item.Target.Digest) {
 			continue
 		}
 
 		if err := m.checkVerifiersKnown(item.Repository); err != nil {
 			return err
 		}
-		if err := m.refuseWithoutVerdict(itemRef(item), item.Target.Digest, m.verifiersToPromote(item)); err != nil {
+		missing := m.missingVerdicts(item.Repository, item.Target.Digest)
+		if err := m.refuseUnadmittedImage(itemRef(item), item.Target.Digest, missing); err != nil {
 			return err
 		}
 	}
@@ -201,15 +196,13 @@ func (m *Machine) admittedAmong(repository string, digests []string) []string {
 	})
 }
 
-// RequiresVerifier reports whether any policy requires the named verifier.
-func (s *Snapshot) RequiresVerifier(name string) bool { return s.requiresVerifier(name) }
-
+// requiresVerifier reports whether any policy requires the named verifier.
 func (s *state) requiresVerifier(name string) bool {
 	return slices.ContainsFunc(s.policies, func(p *catalogv1.Policy) bool { return slices.Contains(p.Require, name) })
 }
 
-// hasLostVerifier reports whether a restore may have lost the rule that requires a verifier. Members below
-// the feature level would ignore that.
+// hasLostVerifier reports whether a restore may have lost the rule that requires a verifier. It is false below
+// the feature level, so that older and newer members decide alike.
 func (s *state) hasLostVerifier(level uint32) bool {
 	return level >= feature.Verifiers && len(s.recovery.GetLostVerifiers()) > 0
 }

@@ -154,7 +154,7 @@ func (m *Machine) checkPublishedImage(ref Ref, publish *catalogv1.Publish) *Refu
 	if err := m.checkPinTarget(ref, publish.Target.Digest); err != nil {
 		return err
 	}
-	return m.refuseWithoutVerdict(ref, publish.Target.Digest, m.verifiersToPublish(publish))
+	return m.refuseUnadmittedImage(ref, publish.Target.Digest, m.verifiersToPublish(publish))
 }
 
 // applyPublish applies the image and the urgency of a publish to its record. onlyBecameUrgent is true if the

@@ -93,7 +93,7 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	if err := e.machine.refuseUnapproved(start.Rollout); err != nil {
 		return err
 	}
-	if err := e.machine.refuseUnadmitted(start.Rollout); err != nil {
+	if err := e.machine.refuseUnadmittedRollout(start.Rollout); err != nil {
 		return err
 	}
 	if err := e.takeOver(start, actor); err != nil {

@@ -210,8 +210,12 @@ func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
 	}
 
 	// The records do not show that a policy has required a verifier, but the configuration does.
+	var required []string
+	for _, policy := range slices.Concat(saved.Policies(), n.Catalog().Policies()) {
+		required = append(required, policy.GetRequire()...)
+	}
 	for _, name := range n.cfg.Verifiers {
-		if !saved.RequiresVerifier(name) && !n.Catalog().RequiresVerifier(name) {
+		if !slices.Contains(required, name) {
 			state.LostVerifiers = append(state.LostVerifiers, name)
 		}
 	}
