@@ -231,7 +231,7 @@ func (s *RecordHandlers) proposeSettlement(
 		func(ctx context.Context) (*catalogv1.Record, error) {
 			return s.Publisher.ProposePublish(ctx, change, actor)
 		})
-	err = s.Publisher.Admission.Resolve(ctx, err, began, actor)
+	err = s.Publisher.Admission.AwaitIfMissing(ctx, err, began, actor)
 	switch {
 	case errors.Is(err, causes.ErrChanged):
 		return nil, causes.ErrChanged

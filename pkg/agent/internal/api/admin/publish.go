@@ -304,7 +304,7 @@ func (s *PublishHandlers) PublishHere(
 	began := time.Now()
 	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
 		rec, err := s.tryPublishHere(ctx, ref, want, actor)
-		return rec, s.Publisher.Admission.Resolve(ctx, err, began, actor)
+		return rec, s.Publisher.Admission.AwaitIfMissing(ctx, err, began, actor)
 	})
 	if errors.Is(err, errNothingNew) {
 		return nil, err

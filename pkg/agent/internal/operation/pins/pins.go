@@ -137,7 +137,7 @@ func (r *Request) Pin(ctx context.Context, ref catalog.Ref) (rec *catalogv1.Reco
 	began := time.Now()
 	rec, err = reconciler.WhileChanged(ctx, r.Env, r.Node.DiskTrouble, func() (rec *catalogv1.Record, err error) {
 		rec, outcome, err = r.tryPin(ctx, ref)
-		return rec, r.Publisher.Admission.Resolve(ctx, err, began, r.actor)
+		return rec, r.Publisher.Admission.AwaitIfMissing(ctx, err, began, r.actor)
 	})
 
 	if err == nil {

@@ -4,7 +4,6 @@ package admission
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -36,7 +35,7 @@ const (
 	minRetry = 5 * time.Second
 	maxRetry = 10 * time.Minute
 
-	// slowRun is the duration from which a command does not repeat a run that has just ended.
+	// A run that takes at least slowRun is slow. A command accepts the result of a slow run that has just ended.
 	slowRun = 5 * time.Second
 )
 
@@ -156,14 +155,25 @@ func (e *MissingError) Unwrap() error { return e.Err }
 // Check returns nil if all verifiers have admitted the image, and the catalog has their admissions. It never waits
 // for a verifier. If a run is due, Check starts it, and the ref is woken when that run ends.
 func (c *Checker) Check(ctx context.Context, req Request) error {
+	return c.admit(ctx, req, func(name string) error {
+		var anyTime time.Time
+		if _, err := c.poll(req, name, anyTime); err != nil {
+			return &MissingError{Request: req, Err: err}
+		}
+		return nil
+	})
+}
+
+// admit stores the admissions that the image still lacks, in the order of the request. verdictOf returns nil if a
+// verifier has admitted the image. admit stops at the first error.
+func (c *Checker) admit(ctx context.Context, req Request, verdictOf func(verifier string) error) error {
 	for _, name := range req.Verifiers {
 		if c.Node.Catalog().IsAdmitted(req.Digest, name) {
 			continue
 		}
 
-		var anyTime time.Time
-		if _, err := c.poll(req, name, anyTime); err != nil {
-			return &MissingError{Request: req, Err: err}
+		if err := verdictOf(name); err != nil {
+			return err
 		}
 		if err := c.store(ctx, req, name); err != nil {
 			return err
@@ -172,9 +182,9 @@ func (c *Checker) Check(ctx context.Context, req Request) error {
 	return nil
 }
 
-// poll returns nil if the last run of a verifier has admitted the image. Otherwise it returns why not, and starts a run
-// if the last one is too old, also for a command that began at the time since. done is not nil while a run is under way, and is
-// closed at its end.
+// poll returns nil if the last run of a verifier has admitted the image. Otherwise it returns why not,
+// and starts a run if one is due. A refusal from a run that started before since does not count. done is not nil while
+// a run is under way, and is closed at its end.
 func (c *Checker) poll(req Request, name string, since time.Time) (done <-chan struct{}, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -356,14 +366,4 @@ func (c *Checker) outdate(repository, digest string, isAffected func(*check) boo
 			c.wakeLocked(check)
 		}
 	}
-}
-
-// IsRunning reports whether an error of Check only means that a verifier has not finished. If so, it returns the name
-// of that verifier.
-func IsRunning(err error) (verifier string, isRunning bool) {
-	verdict, ok := errors.AsType[*causes.VerdictError](err)
-	if !ok || verdict.State != causes.Running {
-		return "", false
-	}
-	return verdict.Verifier, true
 }

@@ -29,10 +29,10 @@ type Members struct {
 // answerTime is the time before its deadline at which a call stops to wait, so that its caller learns the reason.
 const answerTime = time.Second
 
-// Resolve handles the error of an attempt to publish for a command that began at the time since. If the attempt lacked
+// AwaitIfMissing handles the error of an attempt to publish for a command that began at the time since. If the attempt lacked
 // a verdict, it calls Await, and returns causes.ErrChanged to ask for another attempt if that succeeds. It returns
 // other errors as they are.
-func (c *Checker) Resolve(ctx context.Context, err error, since time.Time, user string) error {
+func (c *Checker) AwaitIfMissing(ctx context.Context, err error, since time.Time, user string) error {
 	missing, ok := errors.AsType[*MissingError](err)
 	if !ok {
 		return err
@@ -49,7 +49,7 @@ func (c *Checker) Await(ctx context.Context, req Request, since time.Time, user 
 	var firstErr error
 	for _, sites := range c.registriesOwnFirst() {
 		err := c.awaitAtAny(ctx, sites, req, since, user)
-		if err == nil || IsStillRunning(err) {
+		if err == nil || IsRunning(err) {
 			return err
 		}
 		if firstErr == nil || status.Code(firstErr) == codes.NotFound {
@@ -85,7 +85,7 @@ func (c *Checker) awaitAtAny(ctx context.Context, sites []string, req Request, s
 			})
 		}
 
-		if err == nil || IsStillRunning(err) || IsRefusal(err) {
+		if err == nil || IsRunning(err) || IsRefusal(err) {
 			return err
 		}
 	}
@@ -102,29 +102,18 @@ func (c *Checker) AwaitHere(ctx context.Context, req Request, since time.Time) e
 		defer cancel()
 	}
 
-	for _, name := range req.Verifiers {
-		if c.Node.Catalog().IsAdmitted(req.Digest, name) {
-			continue
-		}
-		if err := c.awaitVerifier(waitCtx, req, name, since); err != nil {
-			return err
-		}
-		if err := c.store(ctx, req, name); err != nil {
-			return err
-		}
-	}
-	return nil
+	return c.admit(ctx, req, func(name string) error { return c.awaitVerifier(waitCtx, req, name, since) })
 }
 
 // awaitVerifier waits for the verdict of one verifier.
 func (c *Checker) awaitVerifier(ctx context.Context, req Request, name string, since time.Time) error {
 	for {
 		done, err := c.poll(req, name, since)
-		if _, isRunning := IsRunning(err); !isRunning {
+		if !IsRunning(err) {
 			return err
 		}
 
-		// done is nil if the run has found no place among those that wait.
+		// done is nil if the queue of runs was full.
 		select {
 		case <-done:
 		case <-time.After(minRetry):
@@ -142,8 +131,10 @@ func IsRefusal(err error) bool {
 	return route.HasCause(err, causes.IsVerifierRefusal)
 }
 
-// IsStillRunning is like IsRefusal for a verifier that has not finished.
-func IsStillRunning(err error) bool {
-	_, isRunning := IsRunning(err)
-	return isRunning || route.HasCause(err, causes.IsVerifierRunning)
+// IsRunning is like IsRefusal for a verifier that has not finished.
+func IsRunning(err error) bool {
+	if verdict, ok := errors.AsType[*causes.VerdictError](err); ok {
+		return verdict.State == causes.Running
+	}
+	return route.HasCause(err, causes.IsVerifierRunning)
 }

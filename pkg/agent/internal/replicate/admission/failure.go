@@ -24,7 +24,8 @@ func (c *Checker) noteResultLocked(name string, result result) {
 
 	delete(c.failures, name)
 	// Failure finds a missing program by itself, and only while that lasts.
-	if _, err := c.find(name); err == nil && !result.isAdmitted && result.state == causes.Failed {
+	_, findErr := c.find(name)
+	if findErr == nil && result.state == causes.Failed {
 		c.failures[name] = failure{reason: result.reason, at: time.Now()}
 	}
 	c.Report.Set()

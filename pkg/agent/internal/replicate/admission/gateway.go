@@ -114,23 +114,24 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rest, isInRepository := strings.CutPrefix(r.URL.Path, "/v2/"+g.repository+"/")
 	kind, reference, _ := strings.Cut(rest, "/")
 	isDigest := registry.ValidDigest(reference)
+	isReference := isDigest || registry.ValidTag(reference)
 	switch {
 	case !isInRepository:
 		writeError(w, http.StatusNotFound, "NAME_UNKNOWN", "a verifier can only read the repository of its image")
-	case kind == "manifests" && (isDigest || registry.ValidTag(reference)):
-		g.finish(w, r, "MANIFEST_UNKNOWN", g.serveManifest(w, r, reference))
+	case kind == "manifests" && isReference:
+		g.serveError(w, r, "MANIFEST_UNKNOWN", g.serveManifest(w, r, reference))
 	case kind == "blobs" && isDigest:
-		g.finish(w, r, "BLOB_UNKNOWN", g.serveBlob(w, r, reference))
+		g.serveError(w, r, "BLOB_UNKNOWN", g.serveBlob(w, r, reference))
 	case kind == "referrers" && isDigest:
-		g.finish(w, r, "MANIFEST_UNKNOWN", g.serveReferrers(w, r, reference))
+		g.serveError(w, r, "MANIFEST_UNKNOWN", g.serveReferrers(w, r, reference))
 	default:
 		writeError(w, http.StatusNotFound, "UNSUPPORTED", "a verifier can only read manifests, blobs and referrers")
 	}
 }
 
-// finish answers a request that the registry has failed with err, unless err is nil. unknownCode is the code for
+// serveError answers a request that the registry has failed with err, unless err is nil. unknownCode is the code for
 // missing content.
-func (g *gateway) finish(w http.ResponseWriter, r *http.Request, unknownCode string, err error) {
+func (g *gateway) serveError(w http.ResponseWriter, r *http.Request, unknownCode string, err error) {
 	switch {
 	case err == nil, r.Context().Err() != nil:
 		// The request is answered, or the verifier no longer waits for it.

@@ -87,7 +87,7 @@ func (p *Publisher) republish(
 // listIfUnadmitted handles the error of the verdict on an overwritten push. No tag has the image, so nobody could end
 // its wait by pushing another. So a push that is not admitted is listed as a conflict, for a person to decide.
 func (p *Publisher) listIfUnadmitted(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, push refs.Push, err error) error {
-	_, isRunning := admission.IsRunning(err)
+	isRunning := admission.IsRunning(err)
 	isFinal := errors.As(err, new(*causes.VerdictError)) || errors.As(err, new(*causes.SubjectError))
 	if isRunning || !isFinal {
 		return err

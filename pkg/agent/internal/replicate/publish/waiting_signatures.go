@@ -26,7 +26,7 @@ func (p *Publisher) checkSubjectPublished(ref catalog.Ref, digest string) error 
 
 	// The tag is noted before the catalog is read, so that QueueSignaturesOf can't miss a record that arrives just now.
 	p.waitingSignatures.Add(ref, struct{}{})
-	if p.isPublished(ref.Repository, catalog.SignedDigest(ref.Tag)) {
+	if p.hasOrHad(ref.Repository, catalog.SignedDigest(ref.Tag)) {
 		p.waitingSignatures.Remove(ref)
 		return nil
 	}
@@ -35,8 +35,8 @@ func (p *Publisher) checkSubjectPublished(ref catalog.Ref, digest string) error 
 	return &causes.SubjectError{Ref: ref}
 }
 
-// isPublished reports whether a record of a repository has or had a manifest.
-func (p *Publisher) isPublished(repo, digest string) bool {
+// hasOrHad reports whether a record of a repository has or had a manifest.
+func (p *Publisher) hasOrHad(repo, digest string) bool {
 	for rec := range p.Desired.Catalog().Repository(repo) {
 		if slices.Contains(p.manifestsOf(rec), digest) {
 			return true

@@ -60,7 +60,7 @@ func (r *Reconciler) conclude(key queue.Key, err error) queue.Result {
 	}
 
 	// The end of a verifier's run wakes the ref.
-	if _, isRunning := admission.IsRunning(err); isRunning {
+	if admission.IsRunning(err) {
 		return queue.Result{Wait: queue.Timeout, After: verdictTimeout}
 	}
 

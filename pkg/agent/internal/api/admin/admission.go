@@ -49,7 +49,7 @@ func untilAdmitted(
 	began := time.Now()
 	for {
 		rec, err := attempt()
-		mayBeAdmitted := admission.IsRefusal(err) || admission.IsStillRunning(err)
+		mayBeAdmitted := admission.IsRefusal(err) || admission.IsRunning(err)
 		if !req.GetWait() || !mayBeAdmitted {
 			return rec, err
 		}

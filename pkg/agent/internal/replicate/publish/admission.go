@@ -43,20 +43,24 @@ func (p *Publisher) checkPushAdmitted(ctx context.Context, ref catalog.Ref, dige
 func (p *Publisher) leaveUnadmitted(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, err error,
 ) error {
-	// A signature without a published image is not reported. Its image is, if somebody has pushed it under a tag.
+	// A signature without a published image is not reported. If the image has a tag, that tag is reported.
 	if errors.As(err, new(*causes.SubjectError)) {
 		p.Refs.EndPublish(ref, observed)
 		return nil
 	}
 
-	if name, isRunning := admission.IsRunning(err); isRunning {
-		p.Refs.ExplainPublish(ref, sentence.New("being-verified", "the verifier %s is checking it", name))
+	verdict, isVerdict := errors.AsType[*causes.VerdictError](err)
+	if !isVerdict {
+		return err
+	}
+	if verdict.State == causes.Running {
+		p.Refs.ExplainPublish(ref, sentence.New("being-verified", "the verifier %s is checking it", verdict.Verifier))
 		return err
 	}
 
 	// The push has taken the tag from the published image, which other sites may still need for a long time. Most
 	// pushes are refused once, before their signature, so the hold waits for the second time.
-	failsAgain := errors.As(err, new(*causes.VerdictError)) && p.Refs.Unpublished(ref).GetAttempts() > 0
+	failsAgain := p.Refs.Unpublished(ref).GetAttempts() > 0
 	if failsAgain && !p.Desired.Shadows(ref.Repository) {
 		if holdErr := p.Registry.Hold(ctx, ref.Repository, catalog.TagDigest(rec)); holdErr != nil {
 			p.Logger.Warn("the image that a refused push has replaced is not held", "ref", ref.String(), "error", holdErr)
