@@ -28,9 +28,9 @@ type EmbeddedAuth struct {
 	// and delete there. repository is empty for a request that concerns no repository. The server's TLS
 	// configuration must ask clients for certificates.
 	Certificate func(cs tls.ConnectionState, repository string, push bool) error
-	// CertificateUser, if set, returns the name of the user whose certificate Certificate has accepted.
+	// CertificateName, if set, returns the name of the user whose certificate Certificate has accepted.
 	// Notifications name that user.
-	CertificateUser func(cs tls.ConnectionState) string
+	CertificateName func(cs tls.ConnectionState) string
 	// MayPush, if set, returns nil if a user of Htpasswd may push and delete in a repository. Otherwise the client
 	// gets the text of the error. If that error wraps ErrUnavailable, the client is told to try again.
 	MayPush func(user, repository string) error

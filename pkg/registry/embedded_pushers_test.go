@@ -79,7 +79,7 @@ func TestEmbedded_NamesWhoHasPushed(t *testing.T) {
 	cfg := d.secure(registry.EmbeddedAuth{
 		Htpasswd:        users(t, filepath.Join(t.TempDir(), "users"), "alice", "secret", longName, "secret"),
 		AnonymousPull:   true,
-		CertificateUser: func(tls.ConnectionState) string { return "carol" },
+		CertificateName: func(tls.ConnectionState) string { return "carol" },
 		MayPush: func(user, repository string) error {
 			if user == longName {
 				return nil

@@ -20,7 +20,7 @@ type Auth struct {
 	Htpasswd        string
 	AnonymousPull   bool
 	Certificate     func(cs tls.ConnectionState, repository string, push bool) error
-	CertificateUser func(cs tls.ConnectionState) string
+	CertificateName func(cs tls.ConnectionState) string
 	MayPush         func(user, repository string) error
 }
 
@@ -335,8 +335,8 @@ func (g *gate) authorizeUser(r *http.Request, user string) error {
 // clientOfCertificate returns the client whose certificate Auth.Certificate has accepted.
 func (g *gate) clientOfCertificate(cs tls.ConnectionState) client {
 	caller := client{isUser: true}
-	if g.CertificateUser != nil {
-		caller.user = g.CertificateUser(cs)
+	if g.CertificateName != nil {
+		caller.user = g.CertificateName(cs)
 	}
 	return caller
 }

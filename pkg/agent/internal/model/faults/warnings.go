@@ -290,18 +290,18 @@ func (f Fabric) Policies() []string {
 			return f.repositoryPatternWarning(repoPattern, takenBy)
 		})
 	}
-	return append(w, unverifiedExceptions(f.snap.Policies())...)
+	return append(w, bypassedVerifiers(f.snap.Policies())...)
 }
 
-// unverifiedExceptions returns a warning for each policy that takes repositories from a later one, and lacks a
+// bypassedVerifiers returns a warning for each policy that takes repositories from a later one, and lacks a
 // verifier of that one. Its author may think that both policies apply.
-func unverifiedExceptions(policies []*catalogv1.Policy) (w warnings) {
+func bypassedVerifiers(policies []*catalogv1.Policy) (w warnings) {
 	for i, later := range policies {
 		for _, earlier := range policies[:i] {
 			if !addsVerifier(later, earlier) || !shareRepositories(earlier, later) {
 				continue
 			}
-			if len(w) == maxNamesInFault {
+			if len(w) == maxWarnings {
 				return w
 			}
 			w = append(w, fmt.Sprintf("policy %s comes before policy %s, so its repositories do not require %s; "+

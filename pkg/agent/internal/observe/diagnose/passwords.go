@@ -1,8 +1,6 @@
 package diagnose
 
 import (
-	"github.com/fanout-io/fanout/internal/auth/htpasswd"
-	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
@@ -24,7 +22,7 @@ func (d *Doctor) checkPasswords() []Check {
 	}
 
 	table := d.Node.Catalog().Access()
-	users, err := readUsers(d.Config.Registry.Auth.Htpasswd)
+	users, err := setup.ReadUsers(d.Config.Registry.Auth.Htpasswd)
 	if err != nil {
 		return nil // checkConfig reports a file that can't be read.
 	}
@@ -43,19 +41,6 @@ func (d *Doctor) checkPasswords() []Check {
 		fix += "; that role is missing for " + withoutRole
 	}
 	return []Check{Warn(name, "each password may push to every repository", fix)}
-}
-
-// readUsers returns the sorted names in an htpasswd file.
-func readUsers(file string) ([]string, error) {
-	content, err := files.ReadFile(file)
-	if err != nil {
-		return nil, err
-	}
-	users, err := htpasswd.Parse(file, content)
-	if err != nil {
-		return nil, err
-	}
-	return users.Names(), nil
 }
 
 // usersWhoMayNotPush returns those of the users whose roles allow no push to any repository of group.

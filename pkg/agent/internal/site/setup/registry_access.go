@@ -82,7 +82,7 @@ func LoadRegistryAccess(
 			}
 			return access.Check(roles, user, registryAction(cfg.Group, repository, push))
 		}
-		result.Auth.CertificateUser = certificateName
+		result.Auth.CertificateName = certificateName
 	}
 	return result, CheckUsers(settings.Auth.Htpasswd)
 }
@@ -161,14 +161,24 @@ func CheckUsers(file string) error {
 		return nil
 	}
 
-	content, err := files.ReadFile(file)
-	if err == nil {
-		_, err = htpasswd.Parse(file, content)
-	}
-	if err != nil {
+	if _, err := ReadUsers(file); err != nil {
 		return fmt.Errorf("registry.auth.htpasswd: %w", err)
 	}
 	return nil
+}
+
+// ReadUsers returns the sorted names in an htpasswd file.
+func ReadUsers(file string) ([]string, error) {
+	content, err := files.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+
+	users, err := htpasswd.Parse(file, content)
+	if err != nil {
+		return nil, err
+	}
+	return users.Names(), nil
 }
 
 // certificateUser returns the owner of a client certificate. The owner must be a user of the whole tree, of
