@@ -39,8 +39,8 @@ type verifiers struct {
 	duration  time.Duration
 	hangsIn   string
 	// runs and admissions count by digest.
-	runs, admissions map[string]int
-	running, most    int
+	runs, admissions    map[string]int
+	running, maxRunning int
 }
 
 func (v *verifiers) change(f func()) {
@@ -51,6 +51,11 @@ func (v *verifiers) change(f func()) {
 
 func (v *verifiers) runsOf(digest string) (n int) {
 	v.change(func() { n = v.runs[digest] })
+	return n
+}
+
+func (v *verifiers) admissionsOf(digest string) (n int) {
+	v.change(func() { n = v.admissions[digest] })
 	return n
 }
 
@@ -78,7 +83,7 @@ func (v verifiersAt) Run(ctx context.Context, command env.Command) (int, error) 
 	v.change(func() {
 		v.runs[digest]++
 		v.running++
-		v.most = max(v.most, v.running)
+		v.maxRunning = max(v.maxRunning, v.running)
 		duration = v.duration
 		if repo == v.hangsIn {
 			duration = 24 * time.Hour
@@ -314,6 +319,9 @@ func testVerifierTagMovesDuringTheCheck(t *testing.T) {
 
 	unsigned := hq.push("app/web:1", image(100, 1))
 	time.Sleep(time.Minute)
+	if n := v.admissionsOf(signed.Manifest.Digest); n != 1 {
+		t.Fatalf("the first image was admitted %d times", n)
+	}
 	gd.requireLacks("app/web", unsigned)
 	must(t, gd.checkGone("app/web:1"))
 }
@@ -477,9 +485,11 @@ func testVerifierFailsClosed(t *testing.T) {
 	}
 	gd.requireLacks("app/slow", hanging)
 	hq.requireProblem(cause.VerifierFails, view.SeverityError, "did not finish within 1m")
-	if v.most > 4 {
-		t.Errorf("%d runs at once", v.most)
-	}
+	v.change(func() {
+		if v.maxRunning > 4 {
+			t.Errorf("%d runs at once", v.maxRunning)
+		}
+	})
 
 	// Without the rule, the pushes that wait are published.
 	hq.requireVerifiers("app/** cascade")
@@ -507,8 +517,8 @@ func testVerifierSeveralMembers(t *testing.T) {
 	}
 	for ref, digest := range pushed {
 		gd.waitServes(ref, digest)
-		if v.admissions[digest] != 1 {
-			t.Errorf("%s was admitted %d times", ref, v.admissions[digest])
+		if n := v.admissionsOf(digest); n != 1 {
+			t.Errorf("%s was admitted %d times", ref, n)
 		}
 	}
 	gd.requireLacks("app/web", unsigned)
@@ -559,5 +569,12 @@ func testVerifierRestoreThatLosesTheRule(t *testing.T) {
 	hq.startEmpty()
 	hq.restoreCatalog(saved)
 	hq.requireProblem(cause.PolicyLost, view.SeverityDecision)
-	gd.requireLacks("app/web", hq.push("app/web:2", image(100, 1)))
+	unsigned := hq.push("app/web:2", image(100, 1))
+	gd.requireLacks("app/web", unsigned)
+
+	// The policy ends the wait, but only for signed images.
+	hq.requireVerifiers("app/** cascade ours theirs")
+	hq.requireVerifiers("app/** cascade ours")
+	gd.waitServes("app/web:3", hq.pushSigned("ours", "app/web:3"))
+	gd.requireLacks("app/web", unsigned)
 }
