@@ -58,7 +58,7 @@ func fetchPolicies(ctx context.Context, c *client.Client) ([]*catalogv1.Policy, 
 
 // setPolicies changes the policies, and prints all policies that exist afterwards.
 func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.SetPoliciesRequest) error {
-	if err := checkKnowsVerifiers(ctx, c, req.GetPolicies()); err != nil {
+	if err := checkHeadquartersKnows(ctx, c, settings.Settings{Policies: req.GetPolicies()}); err != nil {
 		return err
 	}
 
