@@ -46,6 +46,8 @@ type RefState struct {
 	// Gone means that the registry had the tag before the agent was installed, and that the tag was missing at
 	// the last check.
 	Gone bool `json:"gone,omitempty"`
+	// Displaced means that a push has taken the tag from Base, and that a verifier has not admitted that push.
+	Displaced bool `json:"displaced,omitempty"`
 
 	// Receipt describes how the image in Base came to this site. It is nil if that is unknown.
 	Receipt *Receipt `json:"receipt,omitempty"`

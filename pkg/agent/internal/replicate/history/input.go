@@ -43,6 +43,13 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		Own:            h.isFromThisRegistry(rec),
 	}
 
+	// If a push without an admission is gone again, the tag says nothing about the image from before it. In particular,
+	// whoever deletes that push has not deleted the published image. So the merge starts without a base.
+	isPushGone := observed == "" || observed == st.Base
+	if st.Displaced && isPushGone {
+		in.Base = reconcile.Side{}
+	}
+
 	// The history of a record lists the earlier digests of its tag, up to a limit. If it is full, older digests
 	// may be missing. The merge must know that only for a real deletion.
 	in.HistoryFull = rec.GetDeleted() && catalog.HistoryFull(rec) && isReallyDeleted(snap, ref)

@@ -53,18 +53,34 @@ func (p *Publisher) leaveUnadmitted(
 	if !isVerdict {
 		return err
 	}
+	if err := p.Refs.MarkDisplaced(ref); err != nil {
+		return err
+	}
 	if verdict.State == causes.Running {
 		p.Refs.ExplainPublish(ref, sentence.New("being-verified", "the verifier %s is checking it", verdict.Verifier))
 		return err
 	}
 
-	// The push has taken the tag from the published image, which other sites may still need for a long time. Most
-	// pushes are refused once, before their signature, so the hold waits for the second time.
+	// Most pushes are refused once, before their signature. So the published image gets its care at the second time.
 	failsAgain := p.Refs.Unpublished(ref).GetAttempts() > 0
-	if failsAgain && !p.Desired.Shadows(ref.Repository) {
-		if holdErr := p.Registry.Hold(ctx, ref.Repository, catalog.TagDigest(rec)); holdErr != nil {
-			p.Logger.Warn("the image that a refused push has replaced is not held", "ref", ref.String(), "error", holdErr)
-		}
+	hasImage := catalog.TagDigest(rec) != "" && !catalog.Optional(rec)
+	if failsAgain && hasImage {
+		p.careForDisplaced(ctx, ref, rec)
 	}
 	return err
+}
+
+// careForDisplaced does for a published image what its tag no longer does, since a refused push has taken that tag.
+// Other sites may serve the image for a long time. So it gets a hold, and its new signatures are published.
+func (p *Publisher) careForDisplaced(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record) {
+	if !p.Desired.Shadows(ref.Repository) {
+		if err := p.Registry.Hold(ctx, ref.Repository, catalog.TagDigest(rec)); err != nil {
+			p.Logger.Warn("the image that a refused push has replaced is not held", "ref", ref.String(), "error", err)
+		}
+	}
+
+	// The ref keeps reporting the refusal, which matters more than a failure here. The next attempt repeats this.
+	if _, _, err := p.publishNewReferrers(ctx, ref, rec); err != nil {
+		p.Logger.Debug("the referrers of a displaced image are not published", "ref", ref.String(), "error", err)
+	}
 }

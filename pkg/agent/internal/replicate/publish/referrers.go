@@ -307,8 +307,16 @@ func (p *Publisher) PublishReferrers(
 	if rec.GetDeleted() || catalog.Optional(rec) {
 		return false, nil, nil
 	}
-	defer func() { p.noteReferrersResult(ref, rec, err) }()
 
+	changed, unlisted, err = p.publishNewReferrers(ctx, ref, rec)
+	p.noteReferrersResult(ref, rec, err)
+	return changed, unlisted, err
+}
+
+// publishNewReferrers is PublishReferrers for a record with an image. It does not change the report of the ref.
+func (p *Publisher) publishNewReferrers(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record,
+) (changed bool, unlisted []*catalogv1.Descriptor, _ error) {
 	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, rec.GetTarget().GetDigest())
 	if err != nil {
 		return false, nil, err

@@ -290,6 +290,17 @@ func (t *Table) Confirm(ref catalog.Ref, st Stored, at time.Time) error {
 	return t.put(ref, st.RefState)
 }
 
+// MarkDisplaced stores that a push without an admission has taken a tag from its base. The next MarkDelivered ends that.
+func (t *Table) MarkDisplaced(ref catalog.Ref) error {
+	st, err := t.Stored(ref)
+	if err != nil || st.Base == "" || st.Displaced {
+		return err
+	}
+
+	st.Displaced = true
+	return t.put(ref, st.RefState)
+}
+
 // Backdate moves each state that is dated in the future back to the given time. Such states were stored while
 // the clock was ahead. They would otherwise seem to be newer than a wipe or restore of the registry.
 func (t *Table) Backdate(to time.Time) error {
