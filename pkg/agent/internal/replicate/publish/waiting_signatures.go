@@ -37,6 +37,11 @@ func (p *Publisher) checkSubjectPublished(ref catalog.Ref, digest string) error 
 
 // hasOrHad reports whether a record of a repository has or had a manifest.
 func (p *Publisher) hasOrHad(repo, digest string) bool {
+	// The record of a purge names its image even if that was never published.
+	if p.Desired.Catalog().Purged(repo, digest) {
+		return false
+	}
+
 	for rec := range p.Desired.Catalog().Repository(repo) {
 		if slices.Contains(p.manifestsOf(rec), digest) {
 			return true
