@@ -76,7 +76,8 @@ func (s *PublishHandlers) verifyHere(ctx context.Context, req *adminv1.PublishRe
 		return nil, status.Error(codes.InvalidArgument, "verify needs a digest, and the names of the verifiers of one policy")
 	}
 
-	if err := s.Publisher.Admission.AwaitHere(ctx, request, time.Now()); err != nil {
+	began := time.Now().Add(-req.GetVerify().GetWaited().AsDuration())
+	if err := s.Publisher.Admission.AwaitHere(ctx, request, began); err != nil {
 		return nil, s.Explainer.CallerError(ctx, ref, err)
 	}
 	return &adminv1.PublishResponse{Ref: ref.String(), Digest: request.Digest, Done: true}, nil

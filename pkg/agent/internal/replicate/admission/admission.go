@@ -34,9 +34,6 @@ const (
 	// limits.
 	minRetry = 5 * time.Second
 	maxRetry = 10 * time.Minute
-
-	// A run that takes at least slowRun is slow. A command accepts the result of a slow run that has just ended.
-	slowRun = 5 * time.Second
 )
 
 // Node is this site's member of its raft group.
@@ -87,6 +84,9 @@ type Checker struct {
 	slots    slots
 	// failures has the failure of the last run of each verifier, if it has failed.
 	failures map[string]failure
+
+	// unfinished has the commands whose last call has ended before the verdict.
+	unfinished lru.Cache[commandKey, unfinishedCommand]
 }
 
 // checkKey identifies a check. It includes the repository, since the signature of an image may be in only one.
@@ -101,8 +101,8 @@ type check struct {
 	// result is the result of the last run that has ended.
 	result result
 	runs   int
-	// firstAt is when the check was created. startedAt and endedAt are when its program last started and ended.
-	firstAt, startedAt, endedAt time.Time
+	// firstAt is when the check was created. startedAt is when its program last started.
+	firstAt, startedAt time.Time
 	// dueAt is when result becomes too old.
 	dueAt time.Time
 
@@ -122,6 +122,8 @@ func New(deps Deps) *Checker {
 		finished: lru.New[checkKey, *check](maxRemembered),
 		slots:    slots{},
 		failures: map[string]failure{},
+
+		unfinished: lru.New[commandKey, unfinishedCommand](maxRemembered),
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 
@@ -203,7 +205,7 @@ func (c *Checker) poll(req Request, name string, since time.Time) (done <-chan s
 		check.waiting[req.Ref] = true
 	}
 
-	isDue := check.isOutdated || !time.Now().Before(check.dueAt) || check.isTooOldFor(since)
+	isDue := check.isOutdated || !time.Now().Before(check.dueAt) || check.startedAt.Before(since)
 	if check.done == nil && !isDue {
 		return nil, check.errorFor(req.Ref)
 	}
@@ -229,18 +231,6 @@ func (c *Checker) findLocked(key checkKey) *check {
 	}
 	check, _ := c.finished.Get(key)
 	return check
-}
-
-// isTooOldFor reports whether a command that began at the time since needs a newer run than the last one.
-func (k *check) isTooOldFor(since time.Time) bool {
-	if !k.startedAt.Before(since) {
-		return false
-	}
-
-	// A command waits for a slow verifier in several calls. If each of them asked for a new run, it would never end.
-	duration := k.endedAt.Sub(k.startedAt)
-	isRecentSlowRun := duration >= slowRun && time.Since(k.endedAt) < duration
-	return !isRecentSlowRun
 }
 
 // errorFor returns why the last run has not admitted the image of a ref.
@@ -298,7 +288,6 @@ func (c *Checker) finish(check *check, result result) {
 
 	check.result = result
 	check.runs++
-	check.endedAt = time.Now()
 	pause := min(max(time.Since(check.firstAt)/4, minRetry), maxRetry)
 	if result.registryErr != nil {
 		pause = minRetry

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
@@ -26,8 +27,18 @@ type Members struct {
 	Ask func(ctx context.Context, site, user string, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error)
 }
 
-// answerTime is the time before its deadline at which a call stops to wait, so that its caller learns the reason.
-const answerTime = time.Second
+const (
+	// answerTime is the time before its deadline at which a call stops to wait, so that its caller learns the reason.
+	answerTime = time.Second
+	// maxRepeatDelay is the longest time between two calls of one command.
+	maxRepeatDelay = 5 * time.Second
+)
+
+// commandKey identifies a user's wait for the verdicts on an image.
+type commandKey struct{ user, repository, digest string }
+
+// unfinishedCommand is a command that waits for a verdict in several calls.
+type unfinishedCommand struct{ began, lastCallEnded time.Time }
 
 // AwaitIfMissing handles the error of an attempt to publish for a command that began at the time since. If the attempt lacked
 // a verdict, it calls Await, and returns causes.ErrChanged to ask for another attempt if that succeeds. It returns
@@ -45,7 +56,26 @@ func (c *Checker) AwaitIfMissing(ctx context.Context, err error, since time.Time
 
 // Await is like AwaitHere, but also asks the other registries of headquarters, since the image or its signature may be
 // in only one of them. It returns the first error that is about the image, and not about a registry that lacks it.
+//
+// A client repeats its call while a verifier runs. Such a call continues the command of the one before it. Otherwise
+// each call would discard the refusals of the last one, and a slow verifier would never give its answer.
 func (c *Checker) Await(ctx context.Context, req Request, since time.Time, user string) error {
+	key := commandKey{user: user, repository: req.Ref.Repository, digest: req.Digest}
+	if earlier, ok := c.unfinished.Get(key); ok && since.Sub(earlier.lastCallEnded) < maxRepeatDelay {
+		since = earlier.began
+	}
+
+	err := c.awaitAtAll(ctx, req, since, user)
+	if IsRunning(err) {
+		c.unfinished.Add(key, unfinishedCommand{began: since, lastCallEnded: time.Now()})
+	} else {
+		c.unfinished.Remove(key)
+	}
+	return err
+}
+
+// awaitAtAll asks each registry in turn, until one of them admits the image or is still checking it.
+func (c *Checker) awaitAtAll(ctx context.Context, req Request, since time.Time, user string) error {
 	var firstErr error
 	for _, sites := range c.registriesOwnFirst() {
 		err := c.awaitAtAny(ctx, sites, req, since, user)
@@ -80,8 +110,12 @@ func (c *Checker) awaitAtAny(ctx context.Context, sites []string, req Request, s
 			err = c.AwaitHere(ctx, req, since)
 		} else {
 			_, err = c.Members.Ask(ctx, site, user, &adminv1.PublishRequest{
-				Look:   req.Ref.String(),
-				Verify: &adminv1.Verification{Digest: req.Digest, Verifiers: req.Verifiers},
+				Look: req.Ref.String(),
+				Verify: &adminv1.Verification{
+					Digest:    req.Digest,
+					Verifiers: req.Verifiers,
+					Waited:    durationpb.New(time.Since(since)),
+				},
 			})
 		}
 
