@@ -242,7 +242,7 @@ func (s *PublishHandlers) PublishAt(ctx context.Context, site string, ref catalo
 	}
 
 	if site == s.Config.Site {
-		const anyDigest = ""
+		anyDigest := &adminv1.PublishRequest{}
 		_, err := s.PublishHere(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), ref, anyDigest, actor)
 		return err
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/pins"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
@@ -247,7 +248,7 @@ func (s *PublishHandlers) publishAfterScan(
 	send func(*adminv1.PublishResponse) error,
 ) (*catalogv1.Record, error) {
 	for first := true; ; first = false {
-		rec, err := s.PublishHere(ctx, ref, wantedDigest(req), actor)
+		rec, err := s.PublishHere(ctx, ref, req, actor)
 		if !req.GetWait() || !isPullRule(err) || !s.Registry.AwaitsScan(ctx, ref, err) {
 			return rec, err
 		}
@@ -288,14 +289,17 @@ func wantedDigest(req *adminv1.PublishRequest) string {
 	return digest
 }
 
-// PublishHere publishes the image that this site's registry has under a ref, and returns its record. If want
-// is not empty, the image must have that digest. If the image is already the one in the catalog, PublishHere
-// returns the existing record.
+// PublishHere publishes the image that this site's registry has under a ref, and returns its record. If req
+// names a digest, the image must have it. If the image is already the one in the catalog, PublishHere returns the
+// existing record.
+//
+// If an image has to wait for a verdict, PublishHere writes its digest into req. The caller waits for that image, so
+// the success of another push must not end the command.
 //
 // It returns an error that matches errNothingNew if the site has no registry, or if the registry lacks the
-// tag, is behind the catalog, is a proxy cache for the ref, or has another image than want.
+// tag, is behind the catalog, is a proxy cache for the ref, or has another image than the wanted one.
 func (s *PublishHandlers) PublishHere(
-	ctx context.Context, ref catalog.Ref, want, actor string,
+	ctx context.Context, ref catalog.Ref, req *adminv1.PublishRequest, actor string,
 ) (*catalogv1.Record, error) {
 	if s.Registry == nil {
 		return nil, errNothingNew
@@ -303,7 +307,10 @@ func (s *PublishHandlers) PublishHere(
 
 	began := time.Now()
 	rec, err := reconciler.WhileChanged(ctx, s.Env, s.Node.DiskTrouble, func() (*catalogv1.Record, error) {
-		rec, err := s.tryPublishHere(ctx, ref, want, actor)
+		rec, err := s.tryPublishHere(ctx, ref, wantedDigest(req), actor)
+		if missing, ok := errors.AsType[*admission.MissingError](err); ok && missing.Request.Ref == ref {
+			req.ExactRef = ref.String() + "@" + missing.Request.Digest
+		}
 		return rec, s.Publisher.Admission.AwaitIfMissing(ctx, err, began, actor)
 	})
 	if errors.Is(err, errNothingNew) {
