@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/internal/verifier"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -109,13 +110,18 @@ func (s *state) verifiersToPublish(publish *catalogv1.Publish) []string {
 		return nil
 	}
 
-	// Only a person can bring back an earlier image without a verdict. A push of it may be a thief's, who has got the
-	// image out once before the policy existed.
-	isFromPerson := publish.GetOrigin() == ""
-	if isFromPerson && s.hasOrHadImage(ref, digest) {
+	if s.publishesEarlierImage(publish) {
 		return nil
 	}
 	return missing
+}
+
+// publishesEarlierImage reports whether a person brings back an image that its ref has had, as with an undo. A push of
+// that image does not count. It may be a thief's, who has got the image out once before the policy existed.
+func (s *state) publishesEarlierImage(publish *catalogv1.Publish) bool {
+	ref := Ref{publish.GetRepository(), publish.GetTag()}
+	isFromPerson := publish.GetOrigin() == ""
+	return isFromPerson && s.hasOrHadImage(ref, publish.GetTarget().GetDigest())
 }
 
 // VerifiersToPromote returns the verifiers that must still admit the image of a rollout's item, in the order of the
@@ -123,7 +129,7 @@ func (s *state) verifiersToPublish(publish *catalogv1.Publish) []string {
 func (s *Snapshot) VerifiersToPromote(item *catalogv1.RolloutItem) []string {
 	digest := item.GetTarget().GetDigest()
 	missing := s.missingVerdicts(item.GetRepository(), digest)
-	if len(missing) == 0 || s.hasOrHadImage(itemRef(item), digest) {
+	if len(missing) == 0 || s.promotesEarlierImage(item) {
 		return nil
 	}
 	return missing
@@ -136,16 +142,56 @@ func (s *Snapshot) VerifiersToPromote(item *catalogv1.RolloutItem) []string {
 func (s *state) hasOrHadImage(ref Ref, digest string) bool {
 	if PinnedDigest(ref.Tag) != "" {
 		return slices.ContainsFunc(s.recordsOf(ref.Repository), func(rec *catalogv1.Record) bool {
-			return SignedDigest(rec.Tag) == "" && slices.Contains(knownDigests(rec), digest)
+			return recordHasOrHad(rec, digest)
 		})
 	}
 
+	stored, _ := s.get(ref)
+	return recordHasOrHad(stored, digest)
+}
+
+// recordHasOrHad is hasOrHadImage for one record, which may be nil.
+func recordHasOrHad(rec *catalogv1.Record, digest string) bool {
 	// A signature never had a verdict, so its tag can't release anything.
-	if SignedDigest(ref.Tag) != "" {
+	if SignedDigest(rec.GetTag()) != "" {
 		return false
 	}
+	return slices.Contains(knownDigests(rec), digest) && !isOnlyStaged(rec, digest)
+}
+
+// promotesEarlierImage reports whether an item returns its ref to an image that the groups have had.
+func (s *state) promotesEarlierImage(item *catalogv1.RolloutItem) bool {
+	ref := itemRef(item)
+	digest := item.GetTarget().GetDigest()
+	if !s.hasOrHadImage(ref, digest) {
+		return false
+	}
+
+	// With staged delivery, the history also lists pushes that were replaced before any promotion.
 	stored, _ := s.get(ref)
-	return slices.Contains(knownDigests(stored), digest) && !isOnlyStaged(stored, digest)
+	mayNeverHaveLeft := s.isStaged(ref.Repository) && !hasDigest(stored, digest)
+	return !mayNeverHaveLeft || s.hasRolloutSeen(ref, digest)
+}
+
+// hasRolloutSeen reports whether a rollout that is not archived shows that a group has served an image under a ref.
+func (s *state) hasRolloutSeen(ref Ref, digest string) bool {
+	for _, r := range s.rollouts.Items() {
+		i := slices.IndexFunc(r.Items, func(item *catalogv1.RolloutItem) bool { return itemRef(item) == ref })
+		if i < 0 {
+			continue
+		}
+
+		for _, group := range r.Groups {
+			gotImage := group.Released != nil && r.Items[i].Target.GetDigest() == digest
+			// Headquarters also serves staged images, so its earlier image proves nothing.
+			isBelowHeadquarters := grouppath.Parent(group.Group) != ""
+			hadImage := isBelowHeadquarters && i < len(group.Before) && group.Before[i] == digest
+			if gotImage || hadImage {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // isOnlyStaged reports whether a record has an image as a staged push, and gives it to no group in another way.
@@ -170,7 +216,7 @@ func (m *Machine) refuseUnadmittedImage(ref Ref, digest string, missing []string
 // refuseUnadmittedRollout refuses a new rollout unless the verifiers have admitted all its images.
 func (m *Machine) refuseUnadmittedRollout(rollout *catalogv1.Rollout) *Refusal {
 	for _, item := range rollout.Items {
-		if m.hasOrHadImage(itemRef(item), item.Target.Digest) {
+		if m.promotesEarlierImage(item) {
 			continue
 		}
 

@@ -143,6 +143,8 @@ func TestAdmission_VerifierLostInARestore(t *testing.T) {
 	v.publish(ErrHeld, "2", 3, "hq-a")
 	v.publish(ErrHeld, PinRef("app/web", numberedImage(3).Digest).Tag, 3, "")
 	v.promote(ErrHeld, "live", 3)
+	v.publish(nil, "1", 1, "")
+	v.publish(nil, "1", 2, "")
 	v.promote(nil, "1", 1)
 
 	v.setRule(nil, "scanned")

@@ -259,8 +259,10 @@ func (e *edit) push(stored *catalogv1.Record, publish *catalogv1.Publish) *Refus
 	if err := e.machine.checkPolicyKnown(ref.Repository); err != nil {
 		return err
 	}
-	if err := e.machine.checkVerifiersKnown(ref.Repository); err != nil {
-		return err
+	if !e.machine.publishesEarlierImage(publish) {
+		if err := e.machine.checkVerifiersKnown(ref.Repository); err != nil {
+			return err
+		}
 	}
 	staged := e.machine.stagesPush(ref)
 	if staged && publish.Group == "" {
