@@ -34,7 +34,8 @@ const verifiersKey = "verifiers: [{name: ours, command: [/bin/verify, ours]}, {n
 // verifiers stands in for the programs at all members of headquarters.
 type verifiers struct {
 	mu sync.Mutex
-	// isMissing removes the program. duration is how long a run takes, and hangsIn is a repository in which it never ends.
+	// isMissing removes the program. duration is how long a run takes, and it never ends in the repositories
+	// whose names begin with hangsIn.
 	isMissing bool
 	duration  time.Duration
 	hangsIn   string
@@ -85,7 +86,7 @@ func (v verifiersAt) Run(ctx context.Context, command env.Command) (int, error) 
 		v.running++
 		v.maxRunning = max(v.maxRunning, v.running)
 		duration = v.duration
-		if repo == v.hangsIn {
+		if v.hangsIn != "" && strings.HasPrefix(repo, v.hangsIn) {
 			duration = 24 * time.Hour
 		}
 	})
@@ -478,22 +479,22 @@ func testVerifierFailsClosed(t *testing.T) {
 	v.change(func() { v.hangsIn = "app/slow" })
 	var hanging string
 	for i := range 40 {
-		hanging = hq.pushSigned("ours", fmt.Sprint("app/slow:", i))
+		hanging = hq.pushSigned("ours", fmt.Sprintf("app/slow%d:%d", i%3, i))
 	}
 	for _, ref := range []string{"app/web:2", "other/web:1"} {
 		gd.requireServesSoon(ref, hq.pushSigned("ours", ref))
 	}
-	gd.requireLacks("app/slow", hanging)
+	gd.requireLacks("app/slow0", hanging)
 	hq.requireProblem(cause.VerifierFails, view.SeverityError, "did not finish within 1m")
 	v.change(func() {
-		if v.maxRunning > 4 {
+		if v.maxRunning > 8 {
 			t.Errorf("%d runs at once", v.maxRunning)
 		}
 	})
 
 	// Without the rule, the pushes that wait are published.
 	hq.requireVerifiers("app/** cascade")
-	gd.waitServes("app/slow:39", hanging)
+	gd.waitServes("app/slow0:39", hanging)
 }
 
 func TestVerifier_SeveralMembers(t *testing.T) { inWorld(t, testVerifierSeveralMembers) }

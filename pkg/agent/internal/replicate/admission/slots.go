@@ -3,10 +3,10 @@ package admission
 import "context"
 
 const (
-	// runsPerVerifier is the number of images that one verifier checks at the same time. Half of them may belong to one
-	// repository, so the images of one repository can't keep the verifier from the others, even if it hangs on each.
-	runsPerVerifier   = 4
-	runsPerRepository = runsPerVerifier / 2
+	// runsPerVerifier is the number of images that one verifier checks at the same time. Only a few of them may
+	// belong to one repository, so the others go on while the verifier hangs in up to three repositories.
+	runsPerVerifier   = 8
+	runsPerRepository = 2
 
 	// These constants limit the runs that wait for their turn. A ref that finds no place tries again later.
 	maxQueuedPerRepository = 256
