@@ -15,6 +15,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/registry"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // TestIncomplete: of an image of which a clean-up deleted a part, publish and the site name that part.
@@ -40,7 +41,7 @@ func testIncomplete(t *testing.T) {
 		arm := index(repo)
 		digest, ref := cmp.Or(c.digest, arm), refOf(repo+":1")
 		hq.request(http.MethodDelete, "/v2/"+repo+"/"+c.kind+"/"+digest, "", nil)
-		_, err := hq.admin.PublishHere(t.Context(), ref, "", "user/test")
+		_, err := hq.admin.PublishHere(t.Context(), ref, &adminv1.PublishRequest{}, "user/test")
 		want := strings.ReplaceAll(c.want, "%s", digest)
 		if !errors.As(err, new(*causes.IncompleteError)) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", ref, err, want)
@@ -67,7 +68,7 @@ func testPublishPartMissing(t *testing.T) {
 	g.refuseRequests(func(r *http.Request) bool {
 		return r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/manifests/sha256:")
 	})
-	_, err = hq.admin.PublishHere(t.Context(), refOf("app/a:1"), "", "user/test")
+	_, err = hq.admin.PublishHere(t.Context(), refOf("app/a:1"), &adminv1.PublishRequest{}, "user/test")
 	if st := status.Convert(err); st.Code() != codes.FailedPrecondition ||
 		!strings.Contains(st.Message(), "lacks the manifest sha256:") ||
 		!strings.Contains(st.Message(), "push the image again") {

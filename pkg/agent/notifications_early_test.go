@@ -186,7 +186,7 @@ func testAnnouncedAndAskedFor(t *testing.T) {
 	s := a.admin
 	for what, ask := range map[string]func(catalog.Ref) (string, error){
 		"publish": func(ref catalog.Ref) (string, error) {
-			rec, err := s.PublishHere(t.Context(), ref, "", "somebody")
+			rec, err := s.PublishHere(t.Context(), ref, &adminv1.PublishRequest{}, "somebody")
 			return catalog.TagDigest(rec), err
 		},
 		"promote": func(ref catalog.Ref) (string, error) {

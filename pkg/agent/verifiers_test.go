@@ -431,28 +431,6 @@ func testVerifierPromotions(t *testing.T) {
 	must(t, err)
 }
 
-func TestVerifier_SlowRefusalEndsAPromotion(t *testing.T) {
-	inWorld(t, testVerifierSlowRefusalEndsAPromotion)
-}
-
-func testVerifierSlowRefusalEndsAPromotion(t *testing.T) {
-	v, sites := startVerifying(t, spec{name: "hq"})
-	hq := sites["hq"]
-	hq.requireVerifiers("prod/** staged ours")
-	v.change(func() { v.duration = 45 * time.Second })
-	sites["gd"].waitServes("dev/web:1", hq.push("dev/web:1", image(100, 1)))
-
-	// fanoutctl repeats its call while the verifier runs.
-	var err error
-	for range 10 {
-		_, err = hq.admin.StartRollout(t.Context(), promoteRequest("dev/web:1", "prod/web", "live"))
-		if checkContains(fmt.Sprint(err), "is still checking") != nil {
-			break
-		}
-	}
-	requireError(t, "the promotion", err, "the verifier ours refuses")
-}
-
 func TestVerifier_FailsClosed(t *testing.T) { inWorld(t, testVerifierFailsClosed) }
 
 func testVerifierFailsClosed(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // TestWrongSize_IsNotPublished: whether headquarters knows the layer or not, the reason names it with both sizes.
@@ -25,7 +26,7 @@ func testWrongSizeIsNotPublished(t *testing.T) {
 	})
 	for tag, x := range map[string]layer{"known": {known, 599}, "fresh": {fresh, 1201}, "hollow": {known, 0}} {
 		bad := hq.putArtifact("app/a", tag, nil, x)
-		_, err := hq.admin.PublishHere(t.Context(), refOf("app/a:"+tag), "", "user/test")
+		_, err := hq.admin.PublishHere(t.Context(), refOf("app/a:"+tag), &adminv1.PublishRequest{}, "user/test")
 		want := fmt.Sprintf("manifest %s names layer %s with %d bytes, but it has %d",
 			bad.GetDigest(), registry.DigestOf(x.content), x.size, len(x.content))
 		if err == nil || !strings.Contains(err.Error(), want) {

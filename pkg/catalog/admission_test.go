@@ -133,6 +133,7 @@ func TestAdmission_LoserOfAConflict(t *testing.T) {
 
 func TestAdmission_VerifierLostInARestore(t *testing.T) {
 	v := newVerifying(t)
+	v.groupLevel = feature.Verifiers
 	v.setRule(nil)
 	v.publish(nil, "1", 1, "hq-a")
 	v.publish(nil, "1", 2, "hq-a")
