@@ -99,7 +99,7 @@ func TestVerifier_WaitFailsIfTheRefusedPushIsReplaced(t *testing.T) {
 		refused := hq.push("app/web:1", image(100, 1))
 		time.AfterFunc(time.Minute, func() { hq.push("app/web:1", previous) })
 		_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:1", Wait: true})
-		requireError(t, "the wait", err, refused)
+		requireError(t, "the wait", err, "app/web:1 is not "+refused[:len("sha256:")+12])
 	})
 }
 

@@ -103,7 +103,7 @@ type check struct {
 	runs   int
 	// firstAt is when the check was created. startedAt is when its program last started.
 	firstAt, startedAt time.Time
-	// dueAt is when result becomes too old.
+	// dueAt is when result becomes too old for a worker.
 	dueAt time.Time
 
 	// isOutdated is true if something was attached to the image after startedAt.
@@ -158,8 +158,8 @@ func (e *MissingError) Unwrap() error { return e.Err }
 // for a verifier. If a run is due, Check starts it, and the ref is woken when that run ends.
 func (c *Checker) Check(ctx context.Context, req Request) error {
 	return c.admit(ctx, req, func(name string) error {
-		var anyTime time.Time
-		if _, err := c.poll(req, name, anyTime); err != nil {
+		isPauseOver := func(k *check) bool { return !time.Now().Before(k.dueAt) }
+		if _, err := c.poll(req, name, isPauseOver); err != nil {
 			return &MissingError{Request: req, Err: err}
 		}
 		return nil
@@ -185,9 +185,9 @@ func (c *Checker) admit(ctx context.Context, req Request, verdictOf func(verifie
 }
 
 // poll returns nil if the last run of a verifier has admitted the image. Otherwise it returns why not,
-// and starts a run if one is due. A refusal from a run that started before since does not count. done is not nil while
-// a run is under way, and is closed at its end.
-func (c *Checker) poll(req Request, name string, since time.Time) (done <-chan struct{}, _ error) {
+// and starts a run if one is due. isTooOld reports whether the caller needs a newer run than the last one. done is
+// not nil while a run is under way, and is closed at its end.
+func (c *Checker) poll(req Request, name string, isTooOld func(*check) bool) (done <-chan struct{}, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -205,7 +205,7 @@ func (c *Checker) poll(req Request, name string, since time.Time) (done <-chan s
 		check.waiting[req.Ref] = true
 	}
 
-	isDue := check.isOutdated || !time.Now().Before(check.dueAt) || check.startedAt.Before(since)
+	isDue := check.isOutdated || isTooOld(check)
 	if check.done == nil && !isDue {
 		return nil, check.errorFor(req.Ref)
 	}

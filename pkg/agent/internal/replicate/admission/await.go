@@ -141,8 +141,9 @@ func (c *Checker) AwaitHere(ctx context.Context, req Request, since time.Time) e
 
 // awaitVerifier waits for the verdict of one verifier.
 func (c *Checker) awaitVerifier(ctx context.Context, req Request, name string, since time.Time) error {
+	predatesCommand := func(k *check) bool { return k.startedAt.Before(since) }
 	for {
-		done, err := c.poll(req, name, since)
+		done, err := c.poll(req, name, predatesCommand)
 		if !IsRunning(err) {
 			return err
 		}
