@@ -105,10 +105,11 @@ func TestSign_AllFields(t *testing.T) {
 	d, s := document(1, 'k'), trust.NewSigner(key('k'))
 	unsigned := map[protoreflect.Name]bool{"signature": true, "traceparent": true, "removal_traceparent": true,
 		"lifecycle": true, "people": true, // headquarters sends no people
-		"origins":     true, // they can only make settings older than the signed version
-		"merged":      true, // it is not sent
-		"pull_hashes": true, // the field pull has their checksums
-		"budgets":     true} // older agents verify the table, and would refuse a signature that covers them
+		"origins":         true, // they can only make settings older than the signed version
+		"merged":          true, // it is not sent
+		"pull_hashes":     true, // the field pull has their checksums
+		"limit_passwords": true, // no group below acts on it
+		"budgets":         true} // older agents verify the table, and would refuse a signature that covers them
 	rec, at := record(), timestamppb.New(now)
 	rec.Lifecycle = &catalogv1.Lifecycle{OrderedAt: at, ExpiredAt: at, Purged: []string{"sha256:0"}, PinnedUntil: at,
 		Indexes: []*catalogv1.Index{{Digest: "0", Children: []string{"1"}}}, UrgentUntil: at}

@@ -8,6 +8,8 @@
 /** @type {Record<string, string[]>} */
 export const translations = {
   "aborted-by": ["由 {0} 终止", "aborted by %s"],
+  "admitted-by-admin": ["{0}，由 {1} 未经校验放行：{2}"],
+  "admitted-by-verifier": ["{0}，由校验器 {1} 放行"],
   "fix-account-expires": ["在 Harbor 中延长该账户的有效期，或在该站点运行 fanoutctl harbor setup"],
   "account-missing": ["镜像仓库要求账号，而 registry.username 未设置", "the registry requires an account, but registry.username is not set"],
   "fix-account-missing": ["设置 {0} 的 registry.username 和 registry.passwordFile，并重启其 Agent", "set registry.username and registry.passwordFile of %s, and restart its agent"],
@@ -382,7 +384,7 @@ export const translations = {
   "fix-platforms-refused": ["删除 {0} 配置中的 subscribe.platforms，并重启其 Agent", "remove subscribe.platforms from the configuration of %s, and restart its agent"],
   "policy-faulty": ["本应适用于 {0} 的策略有错误，因此对它的推送在等待", "a policy that seems to be meant for %s has a fault, so pushes to it wait"],
   "verifier-refuses": ["校验器 {0} 拒绝了 {1}"],
-  "fix-verifier-refuses": ["为镜像签名或修复镜像，或重新推送之前的镜像；管理员可用 fanoutctl publish {0} --admit REASON 放行"],
+  "fix-verifier-refuses": ["为镜像签名或修复镜像，或从镜像仓库中删除该镜像；管理员可用 fanoutctl publish {0} --admit 原因 放行"],
   "verifier-fails": ["校验器 {0} 在 {1} 未给出结论"],
   "fix-verifier-fails": ["修复 {0} 的程序，或修正 {1} 配置中 verifiers 下的对应条目并重启其 Agent"],
   "verifier-runs": ["校验器 {0} 仍在检查 {1}"],

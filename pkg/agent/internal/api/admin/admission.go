@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/verifier"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -136,6 +137,7 @@ func (s *RecordHandlers) admit(ctx context.Context, req *adminv1.AdmitRequest, a
 	if err := s.Node.Change(ctx, actor, change); err != nil {
 		return nil, changeStatus(err)
 	}
-	s.Events.Warning("Admitted", ref.String(), digest+", without a verdict, by "+actor+": "+reason)
+	message := sentence.New("admitted-by-admin", "%s, without a verdict, by %s: %s", digest, actor, reason)
+	s.Events.AddSentence("Warning", "Admitted", []string{ref.String()}, message, "" /* errorText */)
 	return &adminv1.AdmitResponse{}, nil
 }

@@ -369,7 +369,7 @@ var All = []Cause{
 		"run fanoutctl doctor at {site}"},
 	{cause.VerifierRefuses, hasVerdictState(Refused),
 		"the verifier {verifier} refuses {image}{figures}",
-		"sign or fix the image, or push the previous one again; an admin can admit it with " +
+		"sign or fix the image, or delete it from the registry; an admin can admit it with " +
 			"fanoutctl publish {exactRef} --admit REASON"},
 	{cause.VerifierFails, hasVerdictState(Failed),
 		"the verifier {verifier} gives no verdict at {site}{figures}",

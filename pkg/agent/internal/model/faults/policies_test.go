@@ -83,7 +83,7 @@ func TestPolicies_HiddenVerifier(t *testing.T) {
 	}
 
 	list := policies("pay staged {app,bank}/pay", "lab cascade lab/**", "shop signed app/shop", "apps signed app/**")
-	if got := unverifiedExceptions(list); len(got) != 1 || !strings.Contains(got[0], "policy pay comes before policy apps") {
+	if got := bypassedVerifiers(list); len(got) != 1 || !strings.Contains(got[0], "policy pay comes before policy apps") {
 		t.Errorf("the warnings are %q", got)
 	}
 }

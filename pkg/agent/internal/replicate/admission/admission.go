@@ -15,6 +15,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
@@ -320,7 +321,8 @@ func (c *Checker) store(ctx context.Context, req Request, name string) error {
 		return fmt.Errorf("storing the admission of %s: %w", req.Digest, err)
 	}
 
-	c.Events.Normal("Admitted", req.Ref.String(), req.Digest+", by the verifier "+name)
+	message := sentence.New("admitted-by-verifier", "%s, by the verifier %s", req.Digest, name)
+	c.Events.AddSentence("Normal", "Admitted", []string{req.Ref.String()}, message, "" /* errorText */)
 	return nil
 }
 

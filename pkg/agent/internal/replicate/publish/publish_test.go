@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/admission"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -54,12 +55,14 @@ func withRegistry(t *testing.T, knobs harbortest.Knobs, test func(*testing.T, *s
 		s.client = s.harbor.Client()
 		t.Cleanup(s.client.CloseIdleConnections)
 		reg, checks := &local.Registry{Client: s.client, Headquarters: true, Store: s.Store, Logger: s.Logger}, &local.Checks{}
+		s.Config.DataDir = t.TempDir()
 		var err error
 		s.publisher, err = Open(Deps{
 			Config: s.Config, Registry: reg, Checks: checks, Store: s.Store, Desired: s.Desired, Refs: s.Refs,
 			Content: &source.Local{Registry: reg, Checks: checks, Store: s.Store, ManifestLimiter: source.NewManifestLimiter(), Logger: s.Logger},
 			Node:    s, History: s, Queue: s.Queue, Events: s.Events, Logger: s.Logger,
 			Policies: func() *faults.Policies { return faults.OfPolicies(nil) }, Promotions: &desired.Promotions{},
+			Admission: admission.New(admission.Deps{Config: s.Config}),
 		})
 		s.must(err)
 		s.apply(&catalogv1.Change{Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: "e1"}}})

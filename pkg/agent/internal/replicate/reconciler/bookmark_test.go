@@ -54,11 +54,17 @@ func (s *site) restart(backlog int) (reads int, stop func()) {
 	return disk.reads, stop
 }
 
+// noOwnRecords stands for a publisher at which nothing waits.
+type noOwnRecords struct{ OwnRecords }
+
+func (noOwnRecords) QueueSignaturesOf(*catalogv1.Record) {}
+
 // follow follows the catalog until stop is called.
 func (s *site) follow() (stop func()) {
 	f := &Follower{
 		Config: s.Config, Node: watchedTree{}, Desired: s.Desired, Refs: s.Refs, Names: &naming.Names{}, Queue: s.Queue,
 		Store: s.Store, Checks: new(local.Checks), SweptBefore: func() bool { return true }, Report: s.Report, Logger: s.Logger,
+		Own: noOwnRecords{},
 	}
 	ctx, cancel := context.WithCancel(s.t.Context())
 	go f.FollowCatalog(ctx)

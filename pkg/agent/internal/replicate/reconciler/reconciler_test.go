@@ -357,6 +357,7 @@ func TestFollower_QueuesOnlyNewRecords(t *testing.T) {
 		f := &Follower{
 			Config: s.Config, Node: node, Desired: s.Desired, Refs: s.Refs, Names: &naming.Names{}, Queue: s.Queue,
 			Store: s.Store, SweptBefore: func() bool { return false }, Report: s.Report, Events: s.Events, Logger: s.Logger,
+			Own: noOwnRecords{},
 		}
 		go f.FollowCatalog(t.Context())
 		synctest.Wait()
