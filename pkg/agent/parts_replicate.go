@@ -272,11 +272,18 @@ func (a *Agent) buildHolds() {
 
 // buildAdmission creates the part that runs the verifiers.
 func (a *Agent) buildAdmission() {
+	sharing := func() (sites []string) {
+		for _, peer := range a.member.Roster().Sharing {
+			sites = append(sites, peer.Site)
+		}
+		return sites
+	}
+
 	deps := admission.Deps{
 		Config:  a.Config,
 		Env:     a.env,
 		Node:    a.member,
-		Members: admission.Members{Registries: a.desired.Registries, Ask: a.router.FirstPublishAnswer},
+		Members: admission.Members{Registries: a.desired.Registries, Sharing: sharing, Ask: a.router.FirstPublishAnswer},
 		Wake:    a.queue.Add,
 		Report:  a.reportDue,
 		Events:  a.Events,

@@ -18,6 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -512,6 +513,36 @@ func testVerifierSeveralMembers(t *testing.T) {
 	b.signWith("ours", "app/web", img)
 	_, err = w.publish(pin)
 	must(t, err)
+}
+
+func TestVerifier_SharedRegistry(t *testing.T) { inWorld(t, testVerifierSharedRegistry) }
+
+func testVerifierSharedRegistry(t *testing.T) {
+	shared := sharedDirectory(t)
+	v, sites := startVerifying(t, spec{name: "hq-a", keys: shared}, spec{name: "hq-b", keys: shared}, spec{name: "hq-c", keys: shared})
+	a, b, gd := sites["hq-a"], sites["hq-b"], sites["gd"]
+	a.waitSharing("hq-b", "hq-a", "hq-c")
+	a.requireVerifiers("app/** cascade ours")
+	v.change(func() { v.duration = 45 * time.Second })
+
+	// All members hear of the push at about the same time, as they do with a Harbor.
+	digest := b.pushSigned("ours", "app/web:1")
+	for _, member := range []string{"hq-a", "hq-c"} {
+		sites[member].agent.queue.Add(queue.KeyOf(refOf("app/web:1")))
+	}
+	gd.waitServes("app/web:1", digest)
+	time.Sleep(time.Minute)
+	if n := v.admissionsOf(digest); n != 1 {
+		t.Errorf("the image was admitted %d times", n)
+	}
+
+	b.push("app/web:2", image(100, 1))
+	_, err := b.publish(&adminv1.PublishRequest{Ref: "app/web:2"})
+	requireError(t, "publish", err, "no signature by ours")
+
+	// Without the first member, the next one runs the verifier.
+	a.stop()
+	gd.waitServes("app/web:3", sites["hq-c"].pushSigned("ours", "app/web:3"))
 }
 
 func TestVerifier_KeepsTheReplacedImage(t *testing.T) { inWorld(t, testVerifierKeepsTheReplacedImage) }

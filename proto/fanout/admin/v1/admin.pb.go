@@ -6088,6 +6088,52 @@ func (x *Verification) GetWaited() *durationpb.Duration {
 	return nil
 }
 
+// VerifierRefusal is a detail of the error with which a member answers a Verification that a verifier has refused.
+type VerifierRefusal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// reason is the last line of the verifier's output.
+	Reason        string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifierRefusal) Reset() {
+	*x = VerifierRefusal{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifierRefusal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifierRefusal) ProtoMessage() {}
+
+func (x *VerifierRefusal) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifierRefusal.ProtoReflect.Descriptor instead.
+func (*VerifierRefusal) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *VerifierRefusal) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // UndoResponse describes the restored ref.
 type UndoResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6107,7 +6153,7 @@ type UndoResponse struct {
 
 func (x *UndoResponse) Reset() {
 	*x = UndoResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6119,7 +6165,7 @@ func (x *UndoResponse) String() string {
 func (*UndoResponse) ProtoMessage() {}
 
 func (x *UndoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6132,7 +6178,7 @@ func (x *UndoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoResponse.ProtoReflect.Descriptor instead.
 func (*UndoResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *UndoResponse) GetRef() string {
@@ -6179,7 +6225,7 @@ type ConflictsRequest struct {
 
 func (x *ConflictsRequest) Reset() {
 	*x = ConflictsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6191,7 +6237,7 @@ func (x *ConflictsRequest) String() string {
 func (*ConflictsRequest) ProtoMessage() {}
 
 func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6204,7 +6250,7 @@ func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsRequest.ProtoReflect.Descriptor instead.
 func (*ConflictsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 // ConflictsResponse lists unresolved conflicts.
@@ -6220,7 +6266,7 @@ type ConflictsResponse struct {
 
 func (x *ConflictsResponse) Reset() {
 	*x = ConflictsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6232,7 +6278,7 @@ func (x *ConflictsResponse) String() string {
 func (*ConflictsResponse) ProtoMessage() {}
 
 func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6245,7 +6291,7 @@ func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsResponse.ProtoReflect.Descriptor instead.
 func (*ConflictsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ConflictsResponse) GetConflicts() []*ConflictInfo {
@@ -6283,7 +6329,7 @@ type ConflictInfo struct {
 
 func (x *ConflictInfo) Reset() {
 	*x = ConflictInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6341,7 @@ func (x *ConflictInfo) String() string {
 func (*ConflictInfo) ProtoMessage() {}
 
 func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6354,7 @@ func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictInfo.ProtoReflect.Descriptor instead.
 func (*ConflictInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ConflictInfo) GetRef() string {
@@ -6378,7 +6424,7 @@ type ConflictSide struct {
 
 func (x *ConflictSide) Reset() {
 	*x = ConflictSide{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6390,7 +6436,7 @@ func (x *ConflictSide) String() string {
 func (*ConflictSide) ProtoMessage() {}
 
 func (x *ConflictSide) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6403,7 +6449,7 @@ func (x *ConflictSide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictSide.ProtoReflect.Descriptor instead.
 func (*ConflictSide) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ConflictSide) GetDigest() string {
@@ -6468,7 +6514,7 @@ type SettleConflictRequest struct {
 
 func (x *SettleConflictRequest) Reset() {
 	*x = SettleConflictRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6480,7 +6526,7 @@ func (x *SettleConflictRequest) String() string {
 func (*SettleConflictRequest) ProtoMessage() {}
 
 func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6493,7 +6539,7 @@ func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictRequest.ProtoReflect.Descriptor instead.
 func (*SettleConflictRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SettleConflictRequest) GetRef() string {
@@ -6529,7 +6575,7 @@ type SettleConflictResponse struct {
 
 func (x *SettleConflictResponse) Reset() {
 	*x = SettleConflictResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6541,7 +6587,7 @@ func (x *SettleConflictResponse) String() string {
 func (*SettleConflictResponse) ProtoMessage() {}
 
 func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6554,7 +6600,7 @@ func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictResponse.ProtoReflect.Descriptor instead.
 func (*SettleConflictResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SettleConflictResponse) GetRef() string {
@@ -6610,7 +6656,7 @@ type DeletionsRequest struct {
 
 func (x *DeletionsRequest) Reset() {
 	*x = DeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6668,7 @@ func (x *DeletionsRequest) String() string {
 func (*DeletionsRequest) ProtoMessage() {}
 
 func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6681,7 @@ func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsRequest.ProtoReflect.Descriptor instead.
 func (*DeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeletionsRequest) GetLimit() uint32 {
@@ -6677,7 +6723,7 @@ type DeletionsResponse struct {
 
 func (x *DeletionsResponse) Reset() {
 	*x = DeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6689,7 +6735,7 @@ func (x *DeletionsResponse) String() string {
 func (*DeletionsResponse) ProtoMessage() {}
 
 func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6702,7 +6748,7 @@ func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsResponse.ProtoReflect.Descriptor instead.
 func (*DeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeletionsResponse) GetDeletions() []*DeletionInfo {
@@ -6748,7 +6794,7 @@ type WaitingSubscription struct {
 
 func (x *WaitingSubscription) Reset() {
 	*x = WaitingSubscription{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6760,7 +6806,7 @@ func (x *WaitingSubscription) String() string {
 func (*WaitingSubscription) ProtoMessage() {}
 
 func (x *WaitingSubscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6773,7 +6819,7 @@ func (x *WaitingSubscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingSubscription.ProtoReflect.Descriptor instead.
 func (*WaitingSubscription) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WaitingSubscription) GetGroup() string {
@@ -6820,7 +6866,7 @@ type DeletionInfo struct {
 
 func (x *DeletionInfo) Reset() {
 	*x = DeletionInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6832,7 +6878,7 @@ func (x *DeletionInfo) String() string {
 func (*DeletionInfo) ProtoMessage() {}
 
 func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6845,7 +6891,7 @@ func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionInfo.ProtoReflect.Descriptor instead.
 func (*DeletionInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeletionInfo) GetRef() string {
@@ -6909,7 +6955,7 @@ type AllowDeletionsRequest struct {
 
 func (x *AllowDeletionsRequest) Reset() {
 	*x = AllowDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +6967,7 @@ func (x *AllowDeletionsRequest) String() string {
 func (*AllowDeletionsRequest) ProtoMessage() {}
 
 func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +6980,7 @@ func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AllowDeletionsRequest) GetRefs() []string {
@@ -6981,7 +7027,7 @@ type AllowDeletionsResponse struct {
 
 func (x *AllowDeletionsResponse) Reset() {
 	*x = AllowDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6993,7 +7039,7 @@ func (x *AllowDeletionsResponse) String() string {
 func (*AllowDeletionsResponse) ProtoMessage() {}
 
 func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7006,7 +7052,7 @@ func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *AllowDeletionsResponse) GetSettled() uint32 {
@@ -7043,7 +7089,7 @@ type RestoreDeletionsRequest struct {
 
 func (x *RestoreDeletionsRequest) Reset() {
 	*x = RestoreDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7055,7 +7101,7 @@ func (x *RestoreDeletionsRequest) String() string {
 func (*RestoreDeletionsRequest) ProtoMessage() {}
 
 func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7068,7 +7114,7 @@ func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RestoreDeletionsRequest) GetRefs() []string {
@@ -7096,7 +7142,7 @@ type RestoreDeletionsResponse struct {
 
 func (x *RestoreDeletionsResponse) Reset() {
 	*x = RestoreDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7108,7 +7154,7 @@ func (x *RestoreDeletionsResponse) String() string {
 func (*RestoreDeletionsResponse) ProtoMessage() {}
 
 func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7121,7 +7167,7 @@ func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RestoreDeletionsResponse) GetSettled() uint32 {
@@ -7149,7 +7195,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7161,7 +7207,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7174,7 +7220,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AddMemberRequest) GetSite() string {
@@ -7220,7 +7266,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7232,7 +7278,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7245,7 +7291,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *AddMemberResponse) GetMember() *MemberInfo {
@@ -7280,7 +7326,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7292,7 +7338,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7305,7 +7351,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RemoveMemberRequest) GetSite() string {
@@ -7326,7 +7372,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7338,7 +7384,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7351,7 +7397,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RemoveMemberResponse) GetWarnings() []string {
@@ -7374,7 +7420,7 @@ type ForgetGroupRequest struct {
 
 func (x *ForgetGroupRequest) Reset() {
 	*x = ForgetGroupRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7386,7 +7432,7 @@ func (x *ForgetGroupRequest) String() string {
 func (*ForgetGroupRequest) ProtoMessage() {}
 
 func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7399,7 +7445,7 @@ func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ForgetGroupRequest) GetGroup() string {
@@ -7433,7 +7479,7 @@ type ForgetGroupResponse struct {
 
 func (x *ForgetGroupResponse) Reset() {
 	*x = ForgetGroupResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7445,7 +7491,7 @@ func (x *ForgetGroupResponse) String() string {
 func (*ForgetGroupResponse) ProtoMessage() {}
 
 func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7458,7 +7504,7 @@ func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupResponse.ProtoReflect.Descriptor instead.
 func (*ForgetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ForgetGroupResponse) GetGroups() []string {
@@ -7500,7 +7546,7 @@ type LeadRequest struct {
 
 func (x *LeadRequest) Reset() {
 	*x = LeadRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7512,7 +7558,7 @@ func (x *LeadRequest) String() string {
 func (*LeadRequest) ProtoMessage() {}
 
 func (x *LeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7525,7 +7571,7 @@ func (x *LeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadRequest.ProtoReflect.Descriptor instead.
 func (*LeadRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LeadRequest) GetSite() string {
@@ -7546,7 +7592,7 @@ type LeadResponse struct {
 
 func (x *LeadResponse) Reset() {
 	*x = LeadResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7558,7 +7604,7 @@ func (x *LeadResponse) String() string {
 func (*LeadResponse) ProtoMessage() {}
 
 func (x *LeadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7571,7 +7617,7 @@ func (x *LeadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadResponse.ProtoReflect.Descriptor instead.
 func (*LeadResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *LeadResponse) GetSite() string {
@@ -7590,7 +7636,7 @@ type SaveCatalogRequest struct {
 
 func (x *SaveCatalogRequest) Reset() {
 	*x = SaveCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7602,7 +7648,7 @@ func (x *SaveCatalogRequest) String() string {
 func (*SaveCatalogRequest) ProtoMessage() {}
 
 func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7615,7 +7661,7 @@ func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogRequest.ProtoReflect.Descriptor instead.
 func (*SaveCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 // SaveCatalogResponse is one part of the snapshot.
@@ -7629,7 +7675,7 @@ type SaveCatalogResponse struct {
 
 func (x *SaveCatalogResponse) Reset() {
 	*x = SaveCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7641,7 +7687,7 @@ func (x *SaveCatalogResponse) String() string {
 func (*SaveCatalogResponse) ProtoMessage() {}
 
 func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7654,7 +7700,7 @@ func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogResponse.ProtoReflect.Descriptor instead.
 func (*SaveCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SaveCatalogResponse) GetData() []byte {
@@ -7675,7 +7721,7 @@ type RestoreCatalogRequest struct {
 
 func (x *RestoreCatalogRequest) Reset() {
 	*x = RestoreCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7687,7 +7733,7 @@ func (x *RestoreCatalogRequest) String() string {
 func (*RestoreCatalogRequest) ProtoMessage() {}
 
 func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7700,7 +7746,7 @@ func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogRequest.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RestoreCatalogRequest) GetData() []byte {
@@ -7729,7 +7775,7 @@ type RestoreCatalogResponse struct {
 
 func (x *RestoreCatalogResponse) Reset() {
 	*x = RestoreCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7741,7 +7787,7 @@ func (x *RestoreCatalogResponse) String() string {
 func (*RestoreCatalogResponse) ProtoMessage() {}
 
 func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7754,7 +7800,7 @@ func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogResponse.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RestoreCatalogResponse) GetEpoch() string {
@@ -7805,7 +7851,7 @@ type AcceptEpochRequest struct {
 
 func (x *AcceptEpochRequest) Reset() {
 	*x = AcceptEpochRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7817,7 +7863,7 @@ func (x *AcceptEpochRequest) String() string {
 func (*AcceptEpochRequest) ProtoMessage() {}
 
 func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7830,7 +7876,7 @@ func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochRequest.ProtoReflect.Descriptor instead.
 func (*AcceptEpochRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AcceptEpochRequest) GetEpoch() string {
@@ -7865,7 +7911,7 @@ type AcceptEpochResponse struct {
 
 func (x *AcceptEpochResponse) Reset() {
 	*x = AcceptEpochResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +7923,7 @@ func (x *AcceptEpochResponse) String() string {
 func (*AcceptEpochResponse) ProtoMessage() {}
 
 func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7890,7 +7936,7 @@ func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochResponse.ProtoReflect.Descriptor instead.
 func (*AcceptEpochResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *AcceptEpochResponse) GetEpoch() string {
@@ -7934,7 +7980,7 @@ type ViewRequest struct {
 
 func (x *ViewRequest) Reset() {
 	*x = ViewRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7946,7 +7992,7 @@ func (x *ViewRequest) String() string {
 func (*ViewRequest) ProtoMessage() {}
 
 func (x *ViewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7959,7 +8005,7 @@ func (x *ViewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRequest.ProtoReflect.Descriptor instead.
 func (*ViewRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ViewRequest) GetSite() string {
@@ -7999,7 +8045,7 @@ type ViewResponse struct {
 
 func (x *ViewResponse) Reset() {
 	*x = ViewResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8011,7 +8057,7 @@ func (x *ViewResponse) String() string {
 func (*ViewResponse) ProtoMessage() {}
 
 func (x *ViewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8024,7 +8070,7 @@ func (x *ViewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewResponse.ProtoReflect.Descriptor instead.
 func (*ViewResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ViewResponse) GetSite() string {
@@ -8097,7 +8143,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8109,7 +8155,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8122,7 +8168,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *VerifyRequest) GetSite() string {
@@ -8189,7 +8235,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8201,7 +8247,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8214,7 +8260,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *VerifyResponse) GetSite() string {
@@ -8323,7 +8369,7 @@ type VerifyProgress struct {
 
 func (x *VerifyProgress) Reset() {
 	*x = VerifyProgress{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8335,7 +8381,7 @@ func (x *VerifyProgress) String() string {
 func (*VerifyProgress) ProtoMessage() {}
 
 func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8348,7 +8394,7 @@ func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyProgress.ProtoReflect.Descriptor instead.
 func (*VerifyProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *VerifyProgress) GetRefs() uint64 {
@@ -8398,7 +8444,7 @@ type VerifiedRef struct {
 
 func (x *VerifiedRef) Reset() {
 	*x = VerifiedRef{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8410,7 +8456,7 @@ func (x *VerifiedRef) String() string {
 func (*VerifiedRef) ProtoMessage() {}
 
 func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8423,7 +8469,7 @@ func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifiedRef.ProtoReflect.Descriptor instead.
 func (*VerifiedRef) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *VerifiedRef) GetRef() string {
@@ -8485,7 +8531,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8497,7 +8543,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8510,7 +8556,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Difference) GetRef() string {
@@ -8601,7 +8647,7 @@ type VerifyDone struct {
 
 func (x *VerifyDone) Reset() {
 	*x = VerifyDone{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8613,7 +8659,7 @@ func (x *VerifyDone) String() string {
 func (*VerifyDone) ProtoMessage() {}
 
 func (x *VerifyDone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8626,7 +8672,7 @@ func (x *VerifyDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyDone.ProtoReflect.Descriptor instead.
 func (*VerifyDone) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *VerifyDone) GetState() string {
@@ -8726,7 +8772,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8738,7 +8784,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8751,7 +8797,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DoctorRequest) GetHere() bool {
@@ -8789,7 +8835,7 @@ type DoctorResponse struct {
 
 func (x *DoctorResponse) Reset() {
 	*x = DoctorResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8801,7 +8847,7 @@ func (x *DoctorResponse) String() string {
 func (*DoctorResponse) ProtoMessage() {}
 
 func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8814,7 +8860,7 @@ func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorResponse.ProtoReflect.Descriptor instead.
 func (*DoctorResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DoctorResponse) GetSite() string {
@@ -8866,7 +8912,7 @@ type ExamineRequest struct {
 
 func (x *ExamineRequest) Reset() {
 	*x = ExamineRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8878,7 +8924,7 @@ func (x *ExamineRequest) String() string {
 func (*ExamineRequest) ProtoMessage() {}
 
 func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8891,7 +8937,7 @@ func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineRequest.ProtoReflect.Descriptor instead.
 func (*ExamineRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExamineRequest) GetSite() string {
@@ -8919,7 +8965,7 @@ type ExamineResponse struct {
 
 func (x *ExamineResponse) Reset() {
 	*x = ExamineResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8931,7 +8977,7 @@ func (x *ExamineResponse) String() string {
 func (*ExamineResponse) ProtoMessage() {}
 
 func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8944,7 +8990,7 @@ func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineResponse.ProtoReflect.Descriptor instead.
 func (*ExamineResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ExamineResponse) GetSites() []*DoctorResponse {
@@ -8967,7 +9013,7 @@ type BugReportRequest struct {
 
 func (x *BugReportRequest) Reset() {
 	*x = BugReportRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8979,7 +9025,7 @@ func (x *BugReportRequest) String() string {
 func (*BugReportRequest) ProtoMessage() {}
 
 func (x *BugReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8992,7 +9038,7 @@ func (x *BugReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BugReportRequest.ProtoReflect.Descriptor instead.
 func (*BugReportRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BugReportRequest) GetSite() string {
@@ -9022,7 +9068,7 @@ type BugReportResponse struct {
 
 func (x *BugReportResponse) Reset() {
 	*x = BugReportResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9034,7 +9080,7 @@ func (x *BugReportResponse) String() string {
 func (*BugReportResponse) ProtoMessage() {}
 
 func (x *BugReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9047,7 +9093,7 @@ func (x *BugReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BugReportResponse.ProtoReflect.Descriptor instead.
 func (*BugReportResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BugReportResponse) GetSite() string {
@@ -9084,7 +9130,7 @@ type Essential struct {
 
 func (x *Essential) Reset() {
 	*x = Essential{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9096,7 +9142,7 @@ func (x *Essential) String() string {
 func (*Essential) ProtoMessage() {}
 
 func (x *Essential) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9109,7 +9155,7 @@ func (x *Essential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Essential.ProtoReflect.Descriptor instead.
 func (*Essential) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Essential) GetName() string {
@@ -9166,7 +9212,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9178,7 +9224,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9191,7 +9237,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Check) GetName() string {
@@ -9285,7 +9331,7 @@ type StartRolloutRequest struct {
 
 func (x *StartRolloutRequest) Reset() {
 	*x = StartRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9297,7 +9343,7 @@ func (x *StartRolloutRequest) String() string {
 func (*StartRolloutRequest) ProtoMessage() {}
 
 func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9310,7 +9356,7 @@ func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutRequest.ProtoReflect.Descriptor instead.
 func (*StartRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StartRolloutRequest) GetRefs() []string {
@@ -9457,7 +9503,7 @@ type StartRolloutResponse struct {
 
 func (x *StartRolloutResponse) Reset() {
 	*x = StartRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9469,7 +9515,7 @@ func (x *StartRolloutResponse) String() string {
 func (*StartRolloutResponse) ProtoMessage() {}
 
 func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9482,7 +9528,7 @@ func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutResponse.ProtoReflect.Descriptor instead.
 func (*StartRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StartRolloutResponse) GetRollout() *v11.Rollout {
@@ -9553,7 +9599,7 @@ type SupersededRollout struct {
 
 func (x *SupersededRollout) Reset() {
 	*x = SupersededRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9565,7 +9611,7 @@ func (x *SupersededRollout) String() string {
 func (*SupersededRollout) ProtoMessage() {}
 
 func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9578,7 +9624,7 @@ func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SupersededRollout.ProtoReflect.Descriptor instead.
 func (*SupersededRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SupersededRollout) GetId() string {
@@ -9634,7 +9680,7 @@ type ImageVersion struct {
 
 func (x *ImageVersion) Reset() {
 	*x = ImageVersion{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9646,7 +9692,7 @@ func (x *ImageVersion) String() string {
 func (*ImageVersion) ProtoMessage() {}
 
 func (x *ImageVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9659,7 +9705,7 @@ func (x *ImageVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageVersion.ProtoReflect.Descriptor instead.
 func (*ImageVersion) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ImageVersion) GetDigest() string {
@@ -9705,7 +9751,7 @@ type VersionChange struct {
 
 func (x *VersionChange) Reset() {
 	*x = VersionChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9717,7 +9763,7 @@ func (x *VersionChange) String() string {
 func (*VersionChange) ProtoMessage() {}
 
 func (x *VersionChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9730,7 +9776,7 @@ func (x *VersionChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange.ProtoReflect.Descriptor instead.
 func (*VersionChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *VersionChange) GetRef() string {
@@ -9777,7 +9823,7 @@ type RolledBack struct {
 
 func (x *RolledBack) Reset() {
 	*x = RolledBack{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9789,7 +9835,7 @@ func (x *RolledBack) String() string {
 func (*RolledBack) ProtoMessage() {}
 
 func (x *RolledBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9802,7 +9848,7 @@ func (x *RolledBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBack.ProtoReflect.Descriptor instead.
 func (*RolledBack) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RolledBack) GetRef() string {
@@ -9886,7 +9932,7 @@ type PreflightSite struct {
 
 func (x *PreflightSite) Reset() {
 	*x = PreflightSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9898,7 +9944,7 @@ func (x *PreflightSite) String() string {
 func (*PreflightSite) ProtoMessage() {}
 
 func (x *PreflightSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9911,7 +9957,7 @@ func (x *PreflightSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightSite.ProtoReflect.Descriptor instead.
 func (*PreflightSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PreflightSite) GetSite() string {
@@ -9999,7 +10045,7 @@ type RegistryAuthorityRequest struct {
 
 func (x *RegistryAuthorityRequest) Reset() {
 	*x = RegistryAuthorityRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10011,7 +10057,7 @@ func (x *RegistryAuthorityRequest) String() string {
 func (*RegistryAuthorityRequest) ProtoMessage() {}
 
 func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10024,7 +10070,7 @@ func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RegistryAuthorityRequest) GetSite() string {
@@ -10062,7 +10108,7 @@ type RegistryAuthorityResponse struct {
 
 func (x *RegistryAuthorityResponse) Reset() {
 	*x = RegistryAuthorityResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10074,7 +10120,7 @@ func (x *RegistryAuthorityResponse) String() string {
 func (*RegistryAuthorityResponse) ProtoMessage() {}
 
 func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10087,7 +10133,7 @@ func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
@@ -10117,7 +10163,7 @@ type NodeLogins struct {
 
 func (x *NodeLogins) Reset() {
 	*x = NodeLogins{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10129,7 +10175,7 @@ func (x *NodeLogins) String() string {
 func (*NodeLogins) ProtoMessage() {}
 
 func (x *NodeLogins) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10142,7 +10188,7 @@ func (x *NodeLogins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLogins.ProtoReflect.Descriptor instead.
 func (*NodeLogins) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *NodeLogins) GetClosedProjects() []string {
@@ -10172,7 +10218,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10184,7 +10230,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10197,7 +10243,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -10235,7 +10281,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10247,7 +10293,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10260,7 +10306,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Need) GetRepository() string {
@@ -10320,7 +10366,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10332,7 +10378,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10345,7 +10391,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -10411,7 +10457,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10423,7 +10469,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10436,7 +10482,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -10502,7 +10548,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10514,7 +10560,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10527,7 +10573,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -10596,7 +10642,7 @@ type RegionalRollout struct {
 
 func (x *RegionalRollout) Reset() {
 	*x = RegionalRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10608,7 +10654,7 @@ func (x *RegionalRollout) String() string {
 func (*RegionalRollout) ProtoMessage() {}
 
 func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10621,7 +10667,7 @@ func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout.ProtoReflect.Descriptor instead.
 func (*RegionalRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RegionalRollout) GetId() string {
@@ -10660,7 +10706,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10672,7 +10718,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10685,7 +10731,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -10729,7 +10775,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10741,7 +10787,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10754,7 +10800,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -10805,7 +10851,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10817,7 +10863,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10830,7 +10876,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -10856,7 +10902,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10868,7 +10914,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10881,7 +10927,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -10895,7 +10941,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10907,7 +10953,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10920,7 +10966,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -10947,7 +10993,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10959,7 +11005,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10972,7 +11018,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -11011,7 +11057,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11023,7 +11069,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11036,7 +11082,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -11069,7 +11115,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11081,7 +11127,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11094,7 +11140,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -11108,7 +11154,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11120,7 +11166,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11133,7 +11179,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -11159,7 +11205,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11171,7 +11217,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11184,7 +11230,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -11225,7 +11271,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11237,7 +11283,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11250,7 +11296,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -11290,7 +11336,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11302,7 +11348,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11315,7 +11361,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 // AccessResponse describes who may do what.
@@ -11332,7 +11378,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11344,7 +11390,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11357,7 +11403,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -11389,7 +11435,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11401,7 +11447,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11414,7 +11460,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -11452,7 +11498,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11464,7 +11510,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11477,7 +11523,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -11509,7 +11555,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11521,7 +11567,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11534,7 +11580,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -11575,7 +11621,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11587,7 +11633,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11600,7 +11646,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -11661,7 +11707,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11673,7 +11719,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11686,7 +11732,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -11779,7 +11825,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11791,7 +11837,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11804,7 +11850,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -11859,7 +11905,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11871,7 +11917,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11884,7 +11930,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -11932,7 +11978,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11944,7 +11990,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11957,7 +12003,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -12001,7 +12047,7 @@ type PullAccountsRequest struct {
 
 func (x *PullAccountsRequest) Reset() {
 	*x = PullAccountsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12013,7 +12059,7 @@ func (x *PullAccountsRequest) String() string {
 func (*PullAccountsRequest) ProtoMessage() {}
 
 func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12026,7 +12072,7 @@ func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsRequest.ProtoReflect.Descriptor instead.
 func (*PullAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *PullAccountsRequest) GetAccount() string {
@@ -12067,7 +12113,7 @@ type PullAccountsResponse struct {
 
 func (x *PullAccountsResponse) Reset() {
 	*x = PullAccountsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12079,7 +12125,7 @@ func (x *PullAccountsResponse) String() string {
 func (*PullAccountsResponse) ProtoMessage() {}
 
 func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12092,7 +12138,7 @@ func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsResponse.ProtoReflect.Descriptor instead.
 func (*PullAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *PullAccountsResponse) GetAccounts() []*v11.PullAccount {
@@ -12165,7 +12211,7 @@ type ChangePullAccountRequest struct {
 
 func (x *ChangePullAccountRequest) Reset() {
 	*x = ChangePullAccountRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12177,7 +12223,7 @@ func (x *ChangePullAccountRequest) String() string {
 func (*ChangePullAccountRequest) ProtoMessage() {}
 
 func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12190,7 +12236,7 @@ func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountRequest.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ChangePullAccountRequest) GetName() string {
@@ -12241,7 +12287,7 @@ type ChangePullAccountResponse struct {
 
 func (x *ChangePullAccountResponse) Reset() {
 	*x = ChangePullAccountResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12253,7 +12299,7 @@ func (x *ChangePullAccountResponse) String() string {
 func (*ChangePullAccountResponse) ProtoMessage() {}
 
 func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12266,7 +12312,7 @@ func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountResponse.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ChangePullAccountResponse) GetAccount() *v11.PullAccount {
@@ -12296,7 +12342,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12308,7 +12354,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12321,7 +12367,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -12353,7 +12399,7 @@ type CredentialsRequest struct {
 
 func (x *CredentialsRequest) Reset() {
 	*x = CredentialsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12365,7 +12411,7 @@ func (x *CredentialsRequest) String() string {
 func (*CredentialsRequest) ProtoMessage() {}
 
 func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12378,7 +12424,7 @@ func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsRequest.ProtoReflect.Descriptor instead.
 func (*CredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CredentialsRequest) GetUser() string {
@@ -12426,7 +12472,7 @@ type CredentialsResponse struct {
 
 func (x *CredentialsResponse) Reset() {
 	*x = CredentialsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12438,7 +12484,7 @@ func (x *CredentialsResponse) String() string {
 func (*CredentialsResponse) ProtoMessage() {}
 
 func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12451,7 +12497,7 @@ func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CredentialsResponse) GetPasswords() []*CredentialsResponse_Password {
@@ -12520,7 +12566,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12532,7 +12578,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12545,7 +12591,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -12585,7 +12631,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12597,7 +12643,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12610,7 +12656,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -12643,7 +12689,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12655,7 +12701,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12668,7 +12714,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -12758,7 +12804,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12770,7 +12816,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12783,7 +12829,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -12826,7 +12872,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12838,7 +12884,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12851,7 +12897,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -12876,7 +12922,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12888,7 +12934,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12901,7 +12947,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -12940,7 +12986,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12952,7 +12998,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12965,7 +13011,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -12998,7 +13044,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13010,7 +13056,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13023,7 +13069,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 // BudgetsRequest has no fields.
@@ -13035,7 +13081,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13047,7 +13093,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13060,7 +13106,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 // BudgetsResponse lists the budgets.
@@ -13074,7 +13120,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13086,7 +13132,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13099,7 +13145,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13142,7 +13188,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13154,7 +13200,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13167,7 +13213,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -13262,7 +13308,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13274,7 +13320,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13287,7 +13333,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -13332,7 +13378,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13344,7 +13390,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13357,7 +13403,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -13425,7 +13471,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13437,7 +13483,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13450,7 +13496,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -13514,7 +13560,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13526,7 +13572,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13539,7 +13585,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -13590,7 +13636,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13602,7 +13648,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13615,7 +13661,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -13654,7 +13700,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13666,7 +13712,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13679,7 +13725,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -13733,7 +13779,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13745,7 +13791,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13758,7 +13804,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -13772,7 +13818,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13784,7 +13830,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13797,7 +13843,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -13818,7 +13864,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13830,7 +13876,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13843,7 +13889,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -13864,7 +13910,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13876,7 +13922,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13889,7 +13935,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -13917,7 +13963,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13929,7 +13975,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13942,7 +13988,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -13988,7 +14034,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14000,7 +14046,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14013,7 +14059,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -14052,7 +14098,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14064,7 +14110,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14077,7 +14123,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -14114,7 +14160,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14126,7 +14172,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14139,7 +14185,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -14169,7 +14215,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14181,7 +14227,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14194,7 +14240,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -14227,7 +14273,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14239,7 +14285,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14252,7 +14298,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -14291,7 +14337,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14303,7 +14349,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14316,7 +14362,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -14384,7 +14430,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14396,7 +14442,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14409,7 +14455,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *Link) GetGroup() string {
@@ -14555,7 +14601,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14567,7 +14613,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14580,7 +14626,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -14650,7 +14696,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14662,7 +14708,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14675,7 +14721,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -14721,7 +14767,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14733,7 +14779,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14746,7 +14792,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -14779,7 +14825,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14791,7 +14837,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14804,7 +14850,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 // CheckStandbyResponse is empty if nothing prevents the standby from becoming headquarters.
@@ -14820,7 +14866,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14832,7 +14878,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14845,7 +14891,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -14875,7 +14921,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14887,7 +14933,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14900,7 +14946,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -14930,7 +14976,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14942,7 +14988,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14955,7 +15001,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -14992,7 +15038,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[185]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15004,7 +15050,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[185]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15017,7 +15063,7 @@ func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange_Now.ProtoReflect.Descriptor instead.
 func (*VersionChange_Now) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106, 0}
 }
 
 func (x *VersionChange_Now) GetWaves() []string {
@@ -15070,7 +15116,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15082,7 +15128,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15095,7 +15141,7 @@ func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout_Ref.ProtoReflect.Descriptor instead.
 func (*RegionalRollout_Ref) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117, 0}
 }
 
 func (x *RegionalRollout_Ref) GetRef() string {
@@ -15134,7 +15180,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15146,7 +15192,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15159,7 +15205,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -15198,7 +15244,7 @@ type CredentialsResponse_Password struct {
 
 func (x *CredentialsResponse_Password) Reset() {
 	*x = CredentialsResponse_Password{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15210,7 +15256,7 @@ func (x *CredentialsResponse_Password) String() string {
 func (*CredentialsResponse_Password) ProtoMessage() {}
 
 func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15223,7 +15269,7 @@ func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Password.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Password) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145, 0}
 }
 
 func (x *CredentialsResponse_Password) GetSite() string {
@@ -15260,7 +15306,7 @@ type CredentialsResponse_Reporter struct {
 
 func (x *CredentialsResponse_Reporter) Reset() {
 	*x = CredentialsResponse_Reporter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15272,7 +15318,7 @@ func (x *CredentialsResponse_Reporter) String() string {
 func (*CredentialsResponse_Reporter) ProtoMessage() {}
 
 func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15285,7 +15331,7 @@ func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Reporter.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Reporter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144, 1}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145, 1}
 }
 
 func (x *CredentialsResponse_Reporter) GetGroup() string {
@@ -15852,7 +15898,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fVerification\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
 	"\tverifiers\x18\x02 \x03(\tR\tverifiers\x121\n" +
-	"\x06waited\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06waited\"\xac\x01\n" +
+	"\x06waited\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06waited\")\n" +
+	"\x0fVerifierRefusal\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\"\xac\x01\n" +
 	"\fUndoResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -16602,7 +16650,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 193)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 194)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),         // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),        // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -16660,441 +16708,442 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*AdmitRequest)(nil),                 // 53: fanout.admin.v1.AdmitRequest
 	(*AdmitResponse)(nil),                // 54: fanout.admin.v1.AdmitResponse
 	(*Verification)(nil),                 // 55: fanout.admin.v1.Verification
-	(*UndoResponse)(nil),                 // 56: fanout.admin.v1.UndoResponse
-	(*ConflictsRequest)(nil),             // 57: fanout.admin.v1.ConflictsRequest
-	(*ConflictsResponse)(nil),            // 58: fanout.admin.v1.ConflictsResponse
-	(*ConflictInfo)(nil),                 // 59: fanout.admin.v1.ConflictInfo
-	(*ConflictSide)(nil),                 // 60: fanout.admin.v1.ConflictSide
-	(*SettleConflictRequest)(nil),        // 61: fanout.admin.v1.SettleConflictRequest
-	(*SettleConflictResponse)(nil),       // 62: fanout.admin.v1.SettleConflictResponse
-	(*DeletionsRequest)(nil),             // 63: fanout.admin.v1.DeletionsRequest
-	(*DeletionsResponse)(nil),            // 64: fanout.admin.v1.DeletionsResponse
-	(*WaitingSubscription)(nil),          // 65: fanout.admin.v1.WaitingSubscription
-	(*DeletionInfo)(nil),                 // 66: fanout.admin.v1.DeletionInfo
-	(*AllowDeletionsRequest)(nil),        // 67: fanout.admin.v1.AllowDeletionsRequest
-	(*AllowDeletionsResponse)(nil),       // 68: fanout.admin.v1.AllowDeletionsResponse
-	(*RestoreDeletionsRequest)(nil),      // 69: fanout.admin.v1.RestoreDeletionsRequest
-	(*RestoreDeletionsResponse)(nil),     // 70: fanout.admin.v1.RestoreDeletionsResponse
-	(*AddMemberRequest)(nil),             // 71: fanout.admin.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),            // 72: fanout.admin.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),          // 73: fanout.admin.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),         // 74: fanout.admin.v1.RemoveMemberResponse
-	(*ForgetGroupRequest)(nil),           // 75: fanout.admin.v1.ForgetGroupRequest
-	(*ForgetGroupResponse)(nil),          // 76: fanout.admin.v1.ForgetGroupResponse
-	(*LeadRequest)(nil),                  // 77: fanout.admin.v1.LeadRequest
-	(*LeadResponse)(nil),                 // 78: fanout.admin.v1.LeadResponse
-	(*SaveCatalogRequest)(nil),           // 79: fanout.admin.v1.SaveCatalogRequest
-	(*SaveCatalogResponse)(nil),          // 80: fanout.admin.v1.SaveCatalogResponse
-	(*RestoreCatalogRequest)(nil),        // 81: fanout.admin.v1.RestoreCatalogRequest
-	(*RestoreCatalogResponse)(nil),       // 82: fanout.admin.v1.RestoreCatalogResponse
-	(*AcceptEpochRequest)(nil),           // 83: fanout.admin.v1.AcceptEpochRequest
-	(*AcceptEpochResponse)(nil),          // 84: fanout.admin.v1.AcceptEpochResponse
-	(*ViewRequest)(nil),                  // 85: fanout.admin.v1.ViewRequest
-	(*ViewResponse)(nil),                 // 86: fanout.admin.v1.ViewResponse
-	(*VerifyRequest)(nil),                // 87: fanout.admin.v1.VerifyRequest
-	(*VerifyResponse)(nil),               // 88: fanout.admin.v1.VerifyResponse
-	(*VerifyProgress)(nil),               // 89: fanout.admin.v1.VerifyProgress
-	(*VerifiedRef)(nil),                  // 90: fanout.admin.v1.VerifiedRef
-	(*Difference)(nil),                   // 91: fanout.admin.v1.Difference
-	(*VerifyDone)(nil),                   // 92: fanout.admin.v1.VerifyDone
-	(*DoctorRequest)(nil),                // 93: fanout.admin.v1.DoctorRequest
-	(*DoctorResponse)(nil),               // 94: fanout.admin.v1.DoctorResponse
-	(*ExamineRequest)(nil),               // 95: fanout.admin.v1.ExamineRequest
-	(*ExamineResponse)(nil),              // 96: fanout.admin.v1.ExamineResponse
-	(*BugReportRequest)(nil),             // 97: fanout.admin.v1.BugReportRequest
-	(*BugReportResponse)(nil),            // 98: fanout.admin.v1.BugReportResponse
-	(*Essential)(nil),                    // 99: fanout.admin.v1.Essential
-	(*Check)(nil),                        // 100: fanout.admin.v1.Check
-	(*StartRolloutRequest)(nil),          // 101: fanout.admin.v1.StartRolloutRequest
-	(*StartRolloutResponse)(nil),         // 102: fanout.admin.v1.StartRolloutResponse
-	(*SupersededRollout)(nil),            // 103: fanout.admin.v1.SupersededRollout
-	(*ImageVersion)(nil),                 // 104: fanout.admin.v1.ImageVersion
-	(*VersionChange)(nil),                // 105: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                   // 106: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),                // 107: fanout.admin.v1.PreflightSite
-	(*RegistryAuthorityRequest)(nil),     // 108: fanout.admin.v1.RegistryAuthorityRequest
-	(*RegistryAuthorityResponse)(nil),    // 109: fanout.admin.v1.RegistryAuthorityResponse
-	(*NodeLogins)(nil),                   // 110: fanout.admin.v1.NodeLogins
-	(*ReadyRequest)(nil),                 // 111: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                         // 112: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),                // 113: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),              // 114: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),             // 115: fanout.admin.v1.RolloutsResponse
-	(*RegionalRollout)(nil),              // 116: fanout.admin.v1.RegionalRollout
-	(*RolloutSite)(nil),                  // 117: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),          // 118: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),         // 119: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),              // 120: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),             // 121: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),           // 122: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),          // 123: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),                 // 124: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),                // 125: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),               // 126: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),              // 127: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),                // 128: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),               // 129: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),                // 130: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),             // 131: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),            // 132: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),                 // 133: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),                // 134: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),             // 135: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),            // 136: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),                // 137: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),          // 138: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),         // 139: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),     // 140: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil),    // 141: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),               // 142: fanout.admin.v1.RevokeResponse
-	(*CredentialsRequest)(nil),           // 143: fanout.admin.v1.CredentialsRequest
-	(*CredentialsResponse)(nil),          // 144: fanout.admin.v1.CredentialsResponse
-	(*TakeOverRequest)(nil),              // 145: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),             // 146: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),           // 147: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),          // 148: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),                // 149: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),               // 150: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),           // 151: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),          // 152: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),               // 153: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),              // 154: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),         // 155: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),                 // 156: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),        // 157: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),                // 158: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),         // 159: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),        // 160: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),                  // 161: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),          // 162: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),         // 163: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),       // 164: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),      // 165: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                   // 166: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),            // 167: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),           // 168: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),          // 169: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),         // 170: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),                 // 171: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),                // 172: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                         // 173: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                   // 174: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),                  // 175: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                   // 176: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),          // 177: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),         // 178: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),         // 179: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),        // 180: fanout.admin.v1.FinishRestoreResponse
-	nil,                                  // 181: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                                  // 182: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                                  // 183: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                                  // 184: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),            // 185: fanout.admin.v1.VersionChange.Now
-	nil,                                  // 186: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),          // 187: fanout.admin.v1.RegionalRollout.Ref
-	nil,                                  // 188: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil),    // 189: fanout.admin.v1.SetFreezeResponse.Shorter
-	nil,                                  // 190: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	(*CredentialsResponse_Password)(nil), // 191: fanout.admin.v1.CredentialsResponse.Password
-	(*CredentialsResponse_Reporter)(nil), // 192: fanout.admin.v1.CredentialsResponse.Reporter
-	(*v1.Trouble)(nil),                   // 193: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),          // 194: google.protobuf.Duration
-	(*v11.Descriptor)(nil),               // 195: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),        // 196: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                    // 197: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),                // 198: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),            // 199: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                   // 200: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                      // 201: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),               // 202: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                    // 203: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),              // 204: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                    // 205: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),                  // 206: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),             // 207: fanout.tree.v1.AuthorityKeys
-	(*v1.RobotDifference)(nil),           // 208: fanout.tree.v1.RobotDifference
-	(*v11.Running)(nil),                  // 209: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),              // 210: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                    // 211: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                   // 212: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),                  // 213: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                   // 214: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),            // 215: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),                 // 216: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),                  // 217: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),            // 218: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),                  // 219: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),              // 220: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),               // 221: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                   // 222: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),          // 223: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),              // 224: fanout.catalog.v1.PullAccount
-	(*v11.PullSecret)(nil),               // 225: fanout.catalog.v1.PullSecret
-	(*v11.Person)(nil),                   // 226: fanout.catalog.v1.Person
-	(*v11.ReporterToken)(nil),            // 227: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),                // 228: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                   // 229: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),              // 230: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),             // 231: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),             // 232: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                    // 233: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),             // 234: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),         // 235: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),               // 236: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),        // 237: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),              // 238: fanout.admin.v1.RunningResponse
+	(*VerifierRefusal)(nil),              // 56: fanout.admin.v1.VerifierRefusal
+	(*UndoResponse)(nil),                 // 57: fanout.admin.v1.UndoResponse
+	(*ConflictsRequest)(nil),             // 58: fanout.admin.v1.ConflictsRequest
+	(*ConflictsResponse)(nil),            // 59: fanout.admin.v1.ConflictsResponse
+	(*ConflictInfo)(nil),                 // 60: fanout.admin.v1.ConflictInfo
+	(*ConflictSide)(nil),                 // 61: fanout.admin.v1.ConflictSide
+	(*SettleConflictRequest)(nil),        // 62: fanout.admin.v1.SettleConflictRequest
+	(*SettleConflictResponse)(nil),       // 63: fanout.admin.v1.SettleConflictResponse
+	(*DeletionsRequest)(nil),             // 64: fanout.admin.v1.DeletionsRequest
+	(*DeletionsResponse)(nil),            // 65: fanout.admin.v1.DeletionsResponse
+	(*WaitingSubscription)(nil),          // 66: fanout.admin.v1.WaitingSubscription
+	(*DeletionInfo)(nil),                 // 67: fanout.admin.v1.DeletionInfo
+	(*AllowDeletionsRequest)(nil),        // 68: fanout.admin.v1.AllowDeletionsRequest
+	(*AllowDeletionsResponse)(nil),       // 69: fanout.admin.v1.AllowDeletionsResponse
+	(*RestoreDeletionsRequest)(nil),      // 70: fanout.admin.v1.RestoreDeletionsRequest
+	(*RestoreDeletionsResponse)(nil),     // 71: fanout.admin.v1.RestoreDeletionsResponse
+	(*AddMemberRequest)(nil),             // 72: fanout.admin.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),            // 73: fanout.admin.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),          // 74: fanout.admin.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),         // 75: fanout.admin.v1.RemoveMemberResponse
+	(*ForgetGroupRequest)(nil),           // 76: fanout.admin.v1.ForgetGroupRequest
+	(*ForgetGroupResponse)(nil),          // 77: fanout.admin.v1.ForgetGroupResponse
+	(*LeadRequest)(nil),                  // 78: fanout.admin.v1.LeadRequest
+	(*LeadResponse)(nil),                 // 79: fanout.admin.v1.LeadResponse
+	(*SaveCatalogRequest)(nil),           // 80: fanout.admin.v1.SaveCatalogRequest
+	(*SaveCatalogResponse)(nil),          // 81: fanout.admin.v1.SaveCatalogResponse
+	(*RestoreCatalogRequest)(nil),        // 82: fanout.admin.v1.RestoreCatalogRequest
+	(*RestoreCatalogResponse)(nil),       // 83: fanout.admin.v1.RestoreCatalogResponse
+	(*AcceptEpochRequest)(nil),           // 84: fanout.admin.v1.AcceptEpochRequest
+	(*AcceptEpochResponse)(nil),          // 85: fanout.admin.v1.AcceptEpochResponse
+	(*ViewRequest)(nil),                  // 86: fanout.admin.v1.ViewRequest
+	(*ViewResponse)(nil),                 // 87: fanout.admin.v1.ViewResponse
+	(*VerifyRequest)(nil),                // 88: fanout.admin.v1.VerifyRequest
+	(*VerifyResponse)(nil),               // 89: fanout.admin.v1.VerifyResponse
+	(*VerifyProgress)(nil),               // 90: fanout.admin.v1.VerifyProgress
+	(*VerifiedRef)(nil),                  // 91: fanout.admin.v1.VerifiedRef
+	(*Difference)(nil),                   // 92: fanout.admin.v1.Difference
+	(*VerifyDone)(nil),                   // 93: fanout.admin.v1.VerifyDone
+	(*DoctorRequest)(nil),                // 94: fanout.admin.v1.DoctorRequest
+	(*DoctorResponse)(nil),               // 95: fanout.admin.v1.DoctorResponse
+	(*ExamineRequest)(nil),               // 96: fanout.admin.v1.ExamineRequest
+	(*ExamineResponse)(nil),              // 97: fanout.admin.v1.ExamineResponse
+	(*BugReportRequest)(nil),             // 98: fanout.admin.v1.BugReportRequest
+	(*BugReportResponse)(nil),            // 99: fanout.admin.v1.BugReportResponse
+	(*Essential)(nil),                    // 100: fanout.admin.v1.Essential
+	(*Check)(nil),                        // 101: fanout.admin.v1.Check
+	(*StartRolloutRequest)(nil),          // 102: fanout.admin.v1.StartRolloutRequest
+	(*StartRolloutResponse)(nil),         // 103: fanout.admin.v1.StartRolloutResponse
+	(*SupersededRollout)(nil),            // 104: fanout.admin.v1.SupersededRollout
+	(*ImageVersion)(nil),                 // 105: fanout.admin.v1.ImageVersion
+	(*VersionChange)(nil),                // 106: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                   // 107: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),                // 108: fanout.admin.v1.PreflightSite
+	(*RegistryAuthorityRequest)(nil),     // 109: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil),    // 110: fanout.admin.v1.RegistryAuthorityResponse
+	(*NodeLogins)(nil),                   // 111: fanout.admin.v1.NodeLogins
+	(*ReadyRequest)(nil),                 // 112: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                         // 113: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),                // 114: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),              // 115: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),             // 116: fanout.admin.v1.RolloutsResponse
+	(*RegionalRollout)(nil),              // 117: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),                  // 118: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),          // 119: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),         // 120: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),              // 121: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),             // 122: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),           // 123: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),          // 124: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),                 // 125: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),                // 126: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),               // 127: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),              // 128: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),                // 129: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),               // 130: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),                // 131: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),             // 132: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),            // 133: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),                 // 134: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),                // 135: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),             // 136: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),            // 137: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),                // 138: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),          // 139: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),         // 140: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),     // 141: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil),    // 142: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),               // 143: fanout.admin.v1.RevokeResponse
+	(*CredentialsRequest)(nil),           // 144: fanout.admin.v1.CredentialsRequest
+	(*CredentialsResponse)(nil),          // 145: fanout.admin.v1.CredentialsResponse
+	(*TakeOverRequest)(nil),              // 146: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),             // 147: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),           // 148: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),          // 149: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),                // 150: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),               // 151: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),           // 152: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),          // 153: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),               // 154: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),              // 155: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),         // 156: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),                 // 157: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),        // 158: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),                // 159: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),         // 160: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),        // 161: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),                  // 162: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),          // 163: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),         // 164: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),       // 165: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),      // 166: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                   // 167: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),            // 168: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),           // 169: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),          // 170: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),         // 171: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),                 // 172: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),                // 173: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                         // 174: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                   // 175: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),                  // 176: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                   // 177: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),          // 178: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),         // 179: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),         // 180: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),        // 181: fanout.admin.v1.FinishRestoreResponse
+	nil,                                  // 182: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                                  // 183: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                                  // 184: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                                  // 185: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),            // 186: fanout.admin.v1.VersionChange.Now
+	nil,                                  // 187: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),          // 188: fanout.admin.v1.RegionalRollout.Ref
+	nil,                                  // 189: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil),    // 190: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                                  // 191: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*CredentialsResponse_Password)(nil), // 192: fanout.admin.v1.CredentialsResponse.Password
+	(*CredentialsResponse_Reporter)(nil), // 193: fanout.admin.v1.CredentialsResponse.Reporter
+	(*v1.Trouble)(nil),                   // 194: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),          // 195: google.protobuf.Duration
+	(*v11.Descriptor)(nil),               // 196: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),        // 197: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                    // 198: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),                // 199: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),            // 200: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                   // 201: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                      // 202: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),               // 203: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                    // 204: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),              // 205: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                    // 206: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),                  // 207: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),             // 208: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),           // 209: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),                  // 210: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),              // 211: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                    // 212: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                   // 213: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),                  // 214: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                   // 215: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),            // 216: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),                 // 217: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),                  // 218: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),            // 219: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),                  // 220: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),              // 221: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),               // 222: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                   // 223: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),          // 224: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),              // 225: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),               // 226: fanout.catalog.v1.PullSecret
+	(*v11.Person)(nil),                   // 227: fanout.catalog.v1.Person
+	(*v11.ReporterToken)(nil),            // 228: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),                // 229: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                   // 230: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),              // 231: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),             // 232: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),             // 233: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                    // 234: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),             // 235: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),         // 236: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 237: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),        // 238: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 239: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	193, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	194, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	194, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	195, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	55,  // 6: fanout.admin.v1.PublishRequest.verify:type_name -> fanout.admin.v1.Verification
 	21,  // 7: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	195, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	195, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	196, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	196, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	196, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	196, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	197, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	197, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 12: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	197, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	198, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	199, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	196, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	198, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	199, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	200, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	197, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	17,  // 17: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	196, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	181, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	200, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	196, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	197, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	182, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	201, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	197, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	15,  // 22: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	16,  // 23: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
 	14,  // 24: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
-	193, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
-	196, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
-	196, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	196, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	201, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	201, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	196, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	196, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	193, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	196, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	202, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	203, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	204, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	196, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	205, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	206, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	193, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	207, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	208, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	196, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	194, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	197, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	197, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	197, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	202, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	202, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	197, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	197, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	194, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	197, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	203, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	204, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	205, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	197, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	206, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	207, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	194, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	208, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	209, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	197, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	21,  // 45: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	197, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	198, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	199, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	198, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	199, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	200, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
 	20,  // 49: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	209, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	182, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	196, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	196, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	193, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	196, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	206, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	196, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	210, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	183, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	197, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	197, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	194, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	197, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	207, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	197, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	24,  // 58: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	21,  // 59: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	193, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	196, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	194, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	197, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	27,  // 62: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	198, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	206, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	206, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	196, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	196, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	193, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	210, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	196, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	196, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	199, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	207, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	207, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	197, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	197, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	194, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	211, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	197, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	197, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	28,  // 72: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	206, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	196, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	196, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	207, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	197, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	197, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	31,  // 76: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	32,  // 77: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	196, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	196, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	197, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	197, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 80: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	211, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	212, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 82: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	23,  // 83: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	212, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	213, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	21,  // 85: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	59,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	213, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	214, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	60,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	214, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	215, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	38,  // 89: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	43,  // 90: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	31,  // 91: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	212, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	215, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	216, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	166, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	196, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	196, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	196, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	196, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	206, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	196, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	194, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	217, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	196, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	196, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	196, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	183, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	213, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	216, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	217, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	167, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	197, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	197, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	197, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	197, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	207, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	197, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	195, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	218, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	197, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	197, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	197, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	184, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
 	43,  // 108: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	196, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	196, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	196, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	196, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	196, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	197, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	197, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	197, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	197, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	197, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	49,  // 114: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	194, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
-	106, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	59,  // 117: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	60,  // 118: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	60,  // 119: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	196, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	60,  // 121: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	196, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	66,  // 123: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	65,  // 124: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	196, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	195, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
+	107, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	60,  // 117: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	61,  // 118: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	61,  // 119: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	197, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	61,  // 121: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	197, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	67,  // 123: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	66,  // 124: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	197, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	43,  // 126: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	43,  // 127: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	215, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	218, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	211, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	211, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	219, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	211, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	89,  // 134: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	90,  // 135: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	91,  // 136: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	92,  // 137: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	100, // 138: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	184, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	99,  // 140: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	94,  // 141: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	220, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	213, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	107, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	105, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	106, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	103, // 147: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	196, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	104, // 149: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	185, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	196, // 151: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	100, // 152: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	110, // 153: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
-	112, // 154: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	100, // 155: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	213, // 156: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	196, // 157: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	117, // 158: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	186, // 159: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	116, // 160: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	187, // 161: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	188, // 162: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	216, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	219, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	212, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	212, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	220, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	212, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	90,  // 134: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	91,  // 135: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	92,  // 136: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	93,  // 137: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	101, // 138: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	185, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	100, // 140: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	95,  // 141: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	221, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	214, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	108, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	106, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	107, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	104, // 147: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	197, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	105, // 149: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	186, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	197, // 151: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	101, // 152: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	111, // 153: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
+	113, // 154: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	101, // 155: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	214, // 156: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	197, // 157: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	118, // 158: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	187, // 159: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	117, // 160: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	188, // 161: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	189, // 162: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
 	21,  // 163: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	213, // 164: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	214, // 165: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	214, // 166: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	214, // 167: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	221, // 168: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	221, // 169: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	222, // 170: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	222, // 171: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	222, // 172: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	196, // 173: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	196, // 174: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	196, // 175: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	223, // 176: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	200, // 177: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	189, // 178: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	200, // 179: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	224, // 180: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	225, // 181: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	190, // 182: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	224, // 183: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	226, // 184: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
-	191, // 185: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
-	192, // 186: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
-	134, // 187: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
-	134, // 188: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
+	214, // 164: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	215, // 165: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	215, // 166: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	215, // 167: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	222, // 168: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	222, // 169: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	223, // 170: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	223, // 171: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	223, // 172: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	197, // 173: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	197, // 174: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	197, // 175: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	224, // 176: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	201, // 177: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	190, // 178: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	201, // 179: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	225, // 180: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	226, // 181: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	191, // 182: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	225, // 183: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	227, // 184: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
+	192, // 185: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
+	193, // 186: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
+	135, // 187: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
+	135, // 188: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
 	32,  // 189: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
 	32,  // 190: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
-	194, // 191: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	194, // 192: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	227, // 193: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	228, // 194: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	228, // 195: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	227, // 196: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	229, // 197: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	229, // 198: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	214, // 199: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	156, // 200: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	230, // 201: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	222, // 202: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	158, // 203: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	161, // 204: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	167, // 205: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	122, // 206: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	126, // 207: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	131, // 208: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	164, // 209: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	161, // 210: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	231, // 211: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	231, // 212: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	229, // 213: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	229, // 214: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	232, // 215: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	232, // 216: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	196, // 217: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	173, // 218: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	195, // 191: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	195, // 192: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	228, // 193: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	229, // 194: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	229, // 195: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	228, // 196: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	230, // 197: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	230, // 198: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	215, // 199: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	157, // 200: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	231, // 201: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	223, // 202: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	159, // 203: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	162, // 204: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	168, // 205: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	123, // 206: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	127, // 207: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	132, // 208: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	165, // 209: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	162, // 210: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	232, // 211: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	232, // 212: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	230, // 213: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	230, // 214: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	233, // 215: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	233, // 216: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	197, // 217: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	174, // 218: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
 	32,  // 219: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	174, // 220: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	174, // 221: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	175, // 222: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	176, // 223: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	196, // 224: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	232, // 225: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	233, // 226: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	196, // 227: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	196, // 228: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	234, // 229: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	218, // 230: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	196, // 231: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	104, // 232: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	196, // 233: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	196, // 234: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	227, // 235: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
+	175, // 220: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	175, // 221: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	176, // 222: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	177, // 223: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	197, // 224: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	233, // 225: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	234, // 226: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	197, // 227: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	197, // 228: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	235, // 229: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	219, // 230: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	197, // 231: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	105, // 232: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	197, // 233: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	197, // 234: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	228, // 235: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
 	8,   // 236: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
 	11,  // 237: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
 	18,  // 238: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
 	22,  // 239: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
 	25,  // 240: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
 	29,  // 241: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	171, // 242: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	153, // 243: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	162, // 244: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	164, // 245: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	155, // 246: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	159, // 247: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	167, // 248: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	169, // 249: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	172, // 242: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	154, // 243: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	163, // 244: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	165, // 245: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	156, // 246: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	160, // 247: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	168, // 248: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	170, // 249: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
 	33,  // 250: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
 	35,  // 251: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
 	37,  // 252: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
@@ -17105,66 +17154,66 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	50,  // 257: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
 	52,  // 258: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
 	53,  // 259: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
-	57,  // 260: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	61,  // 261: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	63,  // 262: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	67,  // 263: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	69,  // 264: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	71,  // 265: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	73,  // 266: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	77,  // 267: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	75,  // 268: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	79,  // 269: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	81,  // 270: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	83,  // 271: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	179, // 272: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	177, // 273: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	58,  // 260: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	62,  // 261: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	64,  // 262: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	68,  // 263: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	70,  // 264: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	72,  // 265: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	74,  // 266: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	78,  // 267: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	76,  // 268: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	80,  // 269: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	82,  // 270: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	84,  // 271: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	180, // 272: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	178, // 273: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
 	46,  // 274: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	101, // 275: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	114, // 276: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	118, // 277: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	120, // 278: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	122, // 279: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	124, // 280: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	126, // 281: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	128, // 282: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	131, // 283: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	133, // 284: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	137, // 285: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	143, // 286: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
-	138, // 287: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	140, // 288: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	145, // 289: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	147, // 290: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	149, // 291: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	151, // 292: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	135, // 293: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	85,  // 294: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	87,  // 295: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	93,  // 296: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	95,  // 297: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	97,  // 298: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	111, // 299: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	108, // 300: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	102, // 275: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	115, // 276: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	119, // 277: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	121, // 278: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	123, // 279: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	125, // 280: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	127, // 281: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	129, // 282: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	132, // 283: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	134, // 284: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	138, // 285: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	144, // 286: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	139, // 287: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	141, // 288: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	146, // 289: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	148, // 290: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	150, // 291: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	152, // 292: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	136, // 293: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	86,  // 294: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	88,  // 295: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	94,  // 296: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	96,  // 297: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	98,  // 298: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	112, // 299: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	109, // 300: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
 	5,   // 301: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
 	3,   // 302: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
 	0,   // 303: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	235, // 304: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	236, // 305: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	236, // 304: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	237, // 305: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
 	10,  // 306: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
 	12,  // 307: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
 	19,  // 308: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
 	23,  // 309: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
 	26,  // 310: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
 	30,  // 311: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	172, // 312: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	154, // 313: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	163, // 314: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	165, // 315: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	157, // 316: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	160, // 317: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	168, // 318: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	170, // 319: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	173, // 312: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	155, // 313: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	164, // 314: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	166, // 315: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	158, // 316: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	161, // 317: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	169, // 318: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	171, // 319: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
 	34,  // 320: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
 	36,  // 321: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
 	38,  // 322: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
@@ -17173,54 +17222,54 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	45,  // 325: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
 	49,  // 326: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
 	51,  // 327: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	56,  // 328: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	57,  // 328: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
 	54,  // 329: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
-	58,  // 330: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	62,  // 331: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	64,  // 332: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	68,  // 333: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	70,  // 334: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	72,  // 335: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	74,  // 336: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	78,  // 337: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	76,  // 338: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	80,  // 339: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	82,  // 340: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	84,  // 341: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	180, // 342: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	178, // 343: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	59,  // 330: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	63,  // 331: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	65,  // 332: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	69,  // 333: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	71,  // 334: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	73,  // 335: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	75,  // 336: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	79,  // 337: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	77,  // 338: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	81,  // 339: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	83,  // 340: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	85,  // 341: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	181, // 342: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	179, // 343: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
 	47,  // 344: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	102, // 345: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	115, // 346: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	119, // 347: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	121, // 348: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	123, // 349: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	125, // 350: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	127, // 351: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	129, // 352: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	132, // 353: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	134, // 354: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	142, // 355: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	144, // 356: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
-	139, // 357: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	141, // 358: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	146, // 359: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	148, // 360: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	150, // 361: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	152, // 362: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	136, // 363: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	86,  // 364: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	88,  // 365: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	94,  // 366: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	96,  // 367: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	98,  // 368: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	113, // 369: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	109, // 370: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	103, // 345: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	116, // 346: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	120, // 347: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	122, // 348: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	124, // 349: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	126, // 350: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	128, // 351: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	130, // 352: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	133, // 353: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	135, // 354: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	143, // 355: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	145, // 356: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	140, // 357: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	142, // 358: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	147, // 359: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	149, // 360: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	151, // 361: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	153, // 362: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	137, // 363: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	87,  // 364: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	89,  // 365: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	95,  // 366: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	97,  // 367: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	99,  // 368: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	114, // 369: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	110, // 370: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
 	6,   // 371: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
 	4,   // 372: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
 	1,   // 373: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	237, // 374: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	238, // 375: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	238, // 374: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	239, // 375: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
 	306, // [306:376] is the sub-list for method output_type
 	236, // [236:306] is the sub-list for method input_type
 	236, // [236:236] is the sub-list for extension type_name
@@ -17236,20 +17285,20 @@ func file_fanout_admin_v1_admin_proto_init() {
 	file_fanout_admin_v1_running_proto_init()
 	file_fanout_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
 	file_fanout_admin_v1_admin_proto_msgTypes[21].OneofWrappers = []any{}
-	file_fanout_admin_v1_admin_proto_msgTypes[88].OneofWrappers = []any{
+	file_fanout_admin_v1_admin_proto_msgTypes[89].OneofWrappers = []any{
 		(*VerifyResponse_Progress)(nil),
 		(*VerifyResponse_Ref)(nil),
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[173].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[174].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   193,
+			NumMessages:   194,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

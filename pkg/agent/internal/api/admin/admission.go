@@ -79,7 +79,7 @@ func (s *PublishHandlers) verifyHere(ctx context.Context, req *adminv1.PublishRe
 
 	began := time.Now().Add(-req.GetVerify().GetWaited().AsDuration())
 	if err := s.Publisher.Admission.AwaitHere(ctx, request, began); err != nil {
-		return nil, s.Explainer.CallerError(ctx, ref, err)
+		return nil, admission.WithRefusal(s.Explainer.CallerError(ctx, ref, err), err)
 	}
 	return &adminv1.PublishResponse{Ref: ref.String(), Digest: request.Digest, Done: true}, nil
 }

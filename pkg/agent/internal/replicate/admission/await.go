@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
@@ -23,6 +22,8 @@ import (
 type Members struct {
 	// Registries returns the members of each separate registry.
 	Registries func() [][]string
+	// Sharing returns the members whose registries work, and use the same storage as this member's.
+	Sharing func() []string
 	// Ask sends a request to a member on behalf of a user, and returns its first answer.
 	Ask func(ctx context.Context, site, user string, req *adminv1.PublishRequest) (*adminv1.PublishResponse, error)
 }
@@ -109,14 +110,7 @@ func (c *Checker) awaitAtAny(ctx context.Context, sites []string, req Request, s
 		if site == c.Config.Site {
 			err = c.AwaitHere(ctx, req, since)
 		} else {
-			_, err = c.Members.Ask(ctx, site, user, &adminv1.PublishRequest{
-				Look: req.Ref.String(),
-				Verify: &adminv1.Verification{
-					Digest:    req.Digest,
-					Verifiers: req.Verifiers,
-					Waited:    durationpb.New(time.Since(since)),
-				},
-			})
+			err = c.askMember(ctx, site, user, req, since)
 		}
 
 		if err == nil || IsRunning(err) || IsRefusal(err) {

@@ -49,8 +49,11 @@ func failed(err error) result {
 	return result{state: causes.Failed, reason: phrase.PrintableLine(wording.Error(err), maxReasonChars)}
 }
 
-// run runs a verifier once.
+// run runs a verifier once, here or at a member that shares the registry.
 func (c *Checker) run(ctx context.Context, key checkKey) result {
+	if delegated, ok := c.delegate(ctx, key); ok {
+		return delegated
+	}
 	if err := c.checkHasImage(ctx, key); err != nil {
 		return result{registryErr: err}
 	}
