@@ -379,6 +379,7 @@ func (p *refPublisher) handleResponse(resp *adminv1.PublishResponse) error {
 	p.lastResponse = resp
 	p.mayReconnect = p.req.GetWait()
 	p.progress.update(p.index, resp)
+	p.nameAwaitedImage(resp)
 	if !reportsPublished(resp) {
 		return nil
 	}
@@ -396,6 +397,20 @@ func (p *refPublisher) handleResponse(resp *adminv1.PublishResponse) error {
 		p.announce("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")
 	}
 	return p.switchToWatchSlot()
+}
+
+// nameAwaitedImage adds the digest to the request for as long as its image waits for a verdict. After a broken
+// connection, the success of another image must not end that wait.
+func (p *refPublisher) nameAwaitedImage(resp *adminv1.PublishResponse) {
+	if hasUsersDigest := p.req.GetRef() == ""; hasUsersDigest {
+		return
+	}
+
+	if reportsPublished(resp) {
+		p.req.ExactRef = ""
+	} else if resp.GetDigest() != "" {
+		p.req.ExactRef = resp.GetRef() + "@" + resp.GetDigest()
+	}
 }
 
 // switchToWatchSlot exchanges the publish slot for a watch slot, unless that has happened already. It returns

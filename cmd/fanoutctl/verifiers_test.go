@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -32,6 +33,31 @@ func (h *slowVerifier) StartRollout(context.Context, *adminv1.StartRolloutReques
 func TestPromote_WaitsForTheVerdict(t *testing.T) {
 	r := runTyping(t, "", "--server", onSocket(t, &slowVerifier{}), "promote", "app/web:1", "--yes")
 	if r.code != exitFailed || strings.Count(r.err, "it is still checking") != 1 || !strings.Contains(r.err, "it refuses") {
+		t.Errorf("%+v", r)
+	}
+}
+
+// restartingAgent breaks the connection while an image waits for its signature. Afterwards the tag has another image.
+type restartingAgent struct {
+	fake
+	calls atomic.Int32
+}
+
+func (s *restartingAgent) Publish(req *adminv1.PublishRequest, stream grpc.ServerStreamingServer[adminv1.PublishResponse]) error {
+	refused := "sha256:" + strings.Repeat("1", 64)
+	if s.calls.Add(1) == 1 {
+		_ = stream.Send(&adminv1.PublishResponse{Ref: "app/web:1", Digest: refused, Message: "it refuses"})
+		return status.Error(codes.Unavailable, "the agent stops")
+	}
+	if req.GetExactRef() == "app/web:1@"+refused {
+		return status.Error(codes.FailedPrecondition, "the tag has another image")
+	}
+	return stream.Send(&adminv1.PublishResponse{Ref: "app/web:1", Revision: 1, Done: true})
+}
+
+func TestPublish_WaitsForTheSameImageAfterABrokenConnection(t *testing.T) {
+	r := runTyping(t, "", "--server", onSocket(t, &restartingAgent{}), "publish", "app/web:1", "--wait")
+	if r.code != exitFailed || !strings.Contains(r.err, "the tag has another image") {
 		t.Errorf("%+v", r)
 	}
 }

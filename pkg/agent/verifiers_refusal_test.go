@@ -103,6 +103,25 @@ func TestVerifier_WaitFailsIfTheRefusedPushIsReplaced(t *testing.T) {
 	})
 }
 
+// The wait for the verdict is over, so a later push counts as it does without a verifier.
+func TestVerifier_WaitFollowsALaterAdmittedPush(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		v, sites := startVerifying(t, spec{name: "hq"})
+		hq, gd := sites["hq"], sites["gd"]
+		hq.requireVerifiers("app/** cascade ours")
+		gd.waitServes("app/web:0", hq.pushSigned("ours", "app/web:0"))
+		v.change(func() { v.duration = time.Second })
+
+		link := hq.linkTo(gd)
+		link.Cut()
+		hq.pushSigned("ours", "app/web:latest")
+		time.AfterFunc(10*time.Second, func() { hq.pushSigned("ours", "app/web:latest") })
+		time.AfterFunc(20*time.Second, link.Heal)
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:latest", Wait: true})
+		must(t, err)
+	})
+}
+
 // A client repeats its call for as long as a verifier runs, so the calls must end with a verdict.
 func TestVerifier_SlowRefusalEndsAPromotion(t *testing.T) {
 	for want, duration := range map[string]time.Duration{"refuses": 45 * time.Second, "did not finish": time.Hour} {

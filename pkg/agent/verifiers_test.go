@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -536,9 +537,14 @@ func testVerifierSharedRegistry(t *testing.T) {
 		t.Errorf("the image was admitted %d times", n)
 	}
 
+	// A refusal is no failure of the registry, so the command does not try another member.
 	b.push("app/web:2", image(100, 1))
+	began := time.Now()
 	_, err := b.publish(&adminv1.PublishRequest{Ref: "app/web:2"})
 	requireError(t, "publish", err, "no signature by ours")
+	if took := time.Since(began); took > 100*time.Second {
+		t.Errorf("the refusal took %v, which is more than two runs", took)
+	}
 
 	// Without the first member, the next one runs the verifier.
 	a.stop()
@@ -548,7 +554,7 @@ func testVerifierSharedRegistry(t *testing.T) {
 func TestVerifier_KeepsTheReplacedImage(t *testing.T) { inWorld(t, testVerifierKeepsTheReplacedImage) }
 
 func testVerifierKeepsTheReplacedImage(t *testing.T) {
-	_, sites := startVerifying(t, spec{name: "hq", fake: true, harbor: true, webhooks: true})
+	v, sites := startVerifying(t, spec{name: "hq", fake: true, harbor: true, webhooks: true})
 	hq := sites["hq"]
 	hq.requireVerifiers("**/web cascade ours")
 	good := hq.pushSigned("ours", heldRepo+":1")
@@ -558,6 +564,18 @@ func testVerifierKeepsTheReplacedImage(t *testing.T) {
 	hq.push(heldRepo+":1", image(100, 1))
 	time.Sleep(20 * time.Minute)
 	hq.waitHolds(heldRepo, good)
+
+	// The hold stays while the first run after a restart has no verdict yet.
+	v.change(func() { v.duration = 50 * time.Second })
+	hq.stop()
+	hq.start()
+	for range 60 {
+		time.Sleep(time.Second)
+		if hq.faulty.Tags()[local.HoldRef(heldRepo, heldRepo, good).String()] != good {
+			t.Fatal("the hold is gone")
+		}
+	}
+	v.change(func() { v.duration = 0 })
 
 	sites["gd"].waitServes(heldRepo+":1", hq.pushSigned("ours", heldRepo+":1"))
 	time.Sleep(20 * time.Minute)

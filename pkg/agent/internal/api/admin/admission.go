@@ -56,7 +56,8 @@ func untilAdmitted(
 		}
 
 		if admission.IsRefusal(err) {
-			if err := send(&adminv1.PublishResponse{Ref: ref.String(), Message: wording.Of(err)}); err != nil {
+			waiting := &adminv1.PublishResponse{Ref: ref.String(), Digest: wantedDigest(req), Message: wording.Of(err)}
+			if err := send(waiting); err != nil {
 				return nil, err
 			}
 		}

@@ -218,11 +218,15 @@ func (s *PublishHandlers) publishTag(
 
 	// Publish from this member's registry. If it has no complete new push, ask the other members.
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
+	namedByCaller := req.GetExactRef()
 	rec, err := untilAdmitted(ctx, req, ref, stream.Send, func() (*catalogv1.Record, error) {
 		return s.publishAfterScan(ctx, req, ref, actor, stream.Send)
 	})
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
 		return s.publishElsewhere(req, ref, actor, stream, err)
+	}
+	if route.HasCause(err, causes.IsMissingVerdict) {
+		return err
 	}
 	if err != nil {
 		// This member may have just lost its connection to the registry, so let a member that shares the
@@ -233,6 +237,8 @@ func (s *PublishHandlers) publishTag(
 		return err
 	}
 
+	// The image has its verdict. From now on, a later push replaces it as it does without a verifier.
+	req.ExactRef = namedByCaller
 	s.Tracer.LinkTrace(ctx, ref, rec)
 	return s.followPublish(ctx, req, ref, rec, stream)
 }

@@ -87,6 +87,11 @@ func IsVerifierRefusal(t *treev1.Trouble) bool { return Exact(t) == cause.Verifi
 // IsVerifierRunning reports whether an explanation means that a verifier has not finished yet.
 func IsVerifierRunning(t *treev1.Trouble) bool { return Exact(t) == cause.VerifierRuns }
 
+// IsMissingVerdict reports whether an explanation means that a verifier refuses an image, fails or has not finished.
+func IsMissingVerdict(t *treev1.Trouble) bool {
+	return IsVerifierRefusal(t) || IsVerifierRunning(t) || Exact(t) == cause.VerifierFails
+}
+
 // SubjectError means that the tag of a signature is not published, because the image that it signs is not.
 type SubjectError struct{ Ref catalog.Ref }
 

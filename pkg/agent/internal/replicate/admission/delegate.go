@@ -14,8 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Members that share a registry all hear of each push. So that a verifier does not check each image at all of them,
-// they ask the one whose name comes first. That order can form no cycle, even if their rosters differ.
+// Members that share a registry all hear of each push. So that a verifier admits each image only once, they ask the
+// one whose name comes first. Each request needs a run that starts after it, since it may follow a new signature.
+// The order by name can form no cycle, even if their rosters differ.
 
 // delegateTimeout limits one call to that member. The call is repeated while its verifier runs.
 const delegateTimeout = 30 * time.Second

@@ -233,10 +233,8 @@ func (t *Table) waitsForTag(ref catalog.Ref, digest string) (bool, error) {
 	if st.Base != digest {
 		return true, nil // the site has last delivered another image, or none
 	}
-
-	// A push that can't be published has taken the tag, maybe for good.
-	if push := t.Unpublished(ref); push.GetAttempts() > 0 && push.GetDigest() != "" && push.GetDigest() != digest {
-		return true, nil
+	if st.Displaced {
+		return true, nil // a push without an admission has taken the tag, maybe for good
 	}
 
 	// The image was delivered. It waits again if the tag has changed since, and the site is about to repair that.
