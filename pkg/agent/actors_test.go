@@ -400,6 +400,10 @@ func (f *actors) actsOnImages() []act {
 			_, err := c.Undo(ctx, &adminv1.UndoRequest{Ref: f.image})
 			return err
 		}},
+		{method: "Admit", event: "Admitted", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.Admit(ctx, &adminv1.AdmitRequest{Ref: "app/web:1@sha256:" + strings.Repeat("1", 64), Reason: "the key is locked"})
+			return err
+		}},
 		{method: "RestoreDeletions", event: "DeletionsRestored", before: deletion, call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.RestoreDeletions(ctx, &adminv1.RestoreDeletionsRequest{Refs: []string{f.image}})
 			return err

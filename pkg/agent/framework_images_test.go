@@ -481,8 +481,11 @@ func (s *site) pull(ctx context.Context, repo, tag string) error {
 		if err != nil {
 			return err
 		}
-		content, _ := io.ReadAll(body)
+		content, err := io.ReadAll(body)
 		body.Close()
+		if err != nil {
+			return fmt.Errorf("blob %s ends after %d of %d bytes: %w", b.GetDigest(), len(content), b.GetSize(), err)
+		}
 		if registry.DigestOf(content) != b.GetDigest() {
 			return fmt.Errorf("blob %s is damaged", b.GetDigest())
 		}
