@@ -72,6 +72,13 @@ func testPreviewArtifacts(t *testing.T) {
 	req.DryRun = false
 	requirePromotionWarns(hq, req, "add prod/api:2")
 
+	// Manifests are also found in an index.
+	part := podWith(host + "base/proxy:9")
+	hq.pushByDigest("prod/bundle", part)
+	hq.pushIndex("prod/bundle", "1", part.Manifest)
+	req = &adminv1.StartRolloutRequest{Refs: []string{"prod/bundle:1"}, As: "live", DryRun: true}
+	requirePromotionWarns(hq, req, "name base/proxy:9")
+
 	hq.push("prod/chart:1.2.0", artifactWith("application/vnd.cncf.helm.config.v1+json", "chart"))
 	req = &adminv1.StartRolloutRequest{Refs: []string{"prod/chart:1.2.0"}, DryRun: true}
 	requirePromotionWarns(hq, req, "")

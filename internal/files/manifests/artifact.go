@@ -4,7 +4,6 @@ package manifests
 
 import (
 	"encoding/json"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -23,7 +22,7 @@ const (
 // imageConfigs lists the media types of the config of a container image.
 var imageConfigs = []string{"application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"}
 
-// Artifact describes the content of an OCI manifest. It is the zero value for a container image.
+// Artifact describes the content of an OCI manifest or index. It is the zero value for a container image.
 type Artifact struct {
 	// IsChart is true for a Helm chart.
 	IsChart bool
@@ -31,6 +30,9 @@ type Artifact struct {
 	ChartTag string
 	// Layers lists the layers that may contain plain Kubernetes manifests.
 	Layers []Layer
+	// Parts lists the digests of the manifests in an index that may be artifacts. It leaves out the images of
+	// platforms.
+	Parts []string
 }
 
 // Layer is a file or an archive of files.
@@ -40,12 +42,29 @@ type Layer struct {
 	Annotations       map[string]string
 }
 
-// ArtifactOf parses an OCI manifest.
+// indexEntry is an entry of an index.
+type indexEntry struct {
+	MediaType, ArtifactType, Digest string
+	Platform                        struct{ OS string }
+}
+
+// mayBeArtifact reports whether the entry is a manifest or an index, and not the image of a platform. The index of a
+// build cache also lists blobs.
+func (e indexEntry) mayBeArtifact() bool {
+	isManifest := strings.Contains(e.MediaType, ".manifest.") || strings.Contains(e.MediaType, ".index.")
+	hasArtifactType := e.ArtifactType != "" && !slices.Contains(imageConfigs, e.ArtifactType)
+	isPlatformImage := e.Platform.OS != "" && !hasArtifactType
+	isAttestation := e.Platform.OS == "unknown" // as BuildKit adds it to an image
+	return isManifest && !isPlatformImage && !isAttestation
+}
+
+// ArtifactOf parses an OCI manifest or index.
 func ArtifactOf(manifest []byte) (Artifact, error) {
 	var m struct {
 		ArtifactType string
 		Config       struct{ MediaType string }
 		Layers       []Layer
+		Manifests    []indexEntry
 		Annotations  map[string]string
 	}
 	if err := json.Unmarshal(manifest, &m); err != nil {
@@ -62,33 +81,45 @@ func ArtifactOf(manifest []byte) (Artifact, error) {
 		if IsChartTag(tag) {
 			a.ChartTag = tag
 		}
-	case !isContainerImage:
-		// The layers may be files of any kind. Keep those that are worth reading.
-		a.Layers = slices.DeleteFunc(m.Layers, func(l Layer) bool { return !l.mayHaveManifests() })
+	case isContainerImage:
+		// The layers are a file system, unless they have another media type.
+		a.Layers = slices.DeleteFunc(m.Layers, func(l Layer) bool { return !l.hasManifestType() })
+	default:
+		a.Layers = m.Layers
+	}
+
+	for _, entry := range m.Manifests {
+		if entry.mayBeArtifact() {
+			a.Parts = append(a.Parts, entry.Digest)
+		}
 	}
 	return a, nil
 }
 
-// mayHaveManifests reports whether a layer may contain Kubernetes manifests. The media type of an archive counts
-// only if the layer has no file name, because the tool oras gives that type to every file.
-func (l Layer) mayHaveManifests() bool {
-	title := l.Annotations[titleKey]
-	switch {
-	case l.Annotations[unpackKey] == "true":
-		return true
-	case strings.Contains(l.MediaType, "yaml"), strings.Contains(l.MediaType, "flux.content"):
-		return true
-	case title == "":
-		// The layer has no file name, so only its media type can decide.
-		return strings.HasSuffix(l.MediaType, "tar") || strings.HasSuffix(l.MediaType, "gzip")
+// WithParts returns the artifact with the layers of its parts, at any depth. read returns the manifest with a digest.
+// If a part can't be read, WithParts returns the layers that it has found so far together with the error.
+func (a Artifact) WithParts(read func(digest string) ([]byte, error)) (Artifact, error) {
+	for count := 0; len(a.Parts) > 0; count++ {
+		if count == maxParts {
+			return a, errTooManyParts
+		}
+
+		manifest, err := read(a.Parts[0])
+		if err != nil {
+			return a, err
+		}
+		part, err := ArtifactOf(manifest)
+		if err != nil {
+			return a, err
+		}
+
+		a.Layers = slices.Concat(a.Layers, part.Layers)
+		a.Parts = slices.Concat(a.Parts[1:], part.Parts)
+		if len(a.Layers) > maxLayers {
+			return a, errTooManyLayers
+		}
 	}
-
-	name := strings.TrimSuffix(title, ".gz")
-	return isManifestFile(name) || path.Ext(name) == ".tar" || path.Ext(name) == ".tgz"
-}
-
-func isManifestFile(name string) bool {
-	return slices.Contains([]string{".yaml", ".yml", ".json"}, path.Ext(name))
+	return a, nil
 }
 
 // chartTag matches a semantic version, which may be shortened. A tag has an underscore in place of the plus sign.

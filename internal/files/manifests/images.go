@@ -5,11 +5,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
-	"path"
 	"regexp"
 	"slices"
-	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -50,39 +49,46 @@ func parseImage(text string) (Image, bool) {
 	return Image{Name: parts[1], Tag: parts[2], Digest: parts[3]}, true
 }
 
+var errInvalidYAML = errors.New("is not valid YAML")
+
 // readDocument collects the images in one YAML document. If the file is a kustomization.yaml, it collects the
 // overrides instead, which replace images that other documents name.
-func (r *reader) readDocument(file string, document []byte) error {
+func (r *reader) readDocument(f file, document []byte) error {
 	contains := func(word string) bool { return bytes.Contains(document, []byte(word)) }
-	isKustomization := strings.HasPrefix(path.Base(file), "kustomization.")
 
 	// Do not parse documents that can't refer to an image.
 	if !contains("image") {
 		return nil
 	}
-	if !isKustomization && !contains("apiVersion") {
+	if !f.isKustomization() && !contains("apiVersion") {
 		return nil
 	}
 	if len(document) > maxDocumentBytes {
 		return fmt.Errorf("has a document of more than %d MiB", maxDocumentBytes>>20)
 	}
 
-	var root yaml.Node // a Node does not expand aliases
-	if err := yaml.Unmarshal(document, &root); err != nil {
-		if contains("{{") { // a template need not be valid YAML
+	// The text can still have further documents, such as a second JSON object. Decoding only the first would hide them.
+	decoder := yaml.NewDecoder(bytes.NewReader(document))
+	for {
+		var root yaml.Node // a Node does not expand aliases
+		err := decoder.Decode(&root)
+		switch {
+		case errors.Is(err, io.EOF):
 			return nil
+		case err != nil && contains("{{"): // a template need not be valid YAML
+			return nil
+		case err != nil:
+			return errInvalidYAML
 		}
-		return errors.New("is not valid YAML")
-	}
 
-	for _, object := range root.Content {
-		if isKustomization {
-			r.addOverrides(field(object, "images"))
-		} else if field(object, "kind").Value != "" { // each object of Kubernetes has a kind
-			r.findImages(object)
+		for _, object := range root.Content {
+			if f.isKustomization() {
+				r.addOverrides(field(object, "images"))
+			} else if field(object, "kind").Value != "" { // each object of Kubernetes has a kind
+				r.findImages(object)
+			}
 		}
 	}
-	return nil
 }
 
 // findImages collects the images of containers and volumes below node. It looks for these lists at any depth,

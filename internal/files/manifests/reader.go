@@ -2,9 +2,8 @@ package manifests
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
-	"cmp"
-	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
@@ -16,19 +15,27 @@ import (
 const (
 	maxBytes         = 16 << 20 // the unpacked size of all layers together
 	maxLayers        = 256
+	maxParts         = 64
 	maxDocumentBytes = 1 << 20 // a parsed document can need a hundred times its size in memory
 	maxImages        = 1000
+	maxCompressed    = 1024 // compressed layers and files; each needs a decoder, however small it is
+	maxDepth         = 8    // archives and compressions around one file
 )
 
 var (
 	errTooLarge      = fmt.Errorf("its files have more than %d MiB", maxBytes>>20)
 	errTooManyLayers = fmt.Errorf("it has more than %d layers", maxLayers)
 	errTooManyImages = fmt.Errorf("it names more than %d images", maxImages)
+
+	errTooManyParts      = fmt.Errorf("its index has more than %d artifacts", maxParts)
+	errTooManyCompressed = fmt.Errorf("it has more than %d compressed files", maxCompressed)
 )
 
 // reader collects the images of one artifact.
 type reader struct {
 	remainingBytes int64 // how much of maxBytes may still be read
+	// compressedCount is the number of layers and files that were decompressed.
+	compressedCount int
 	// images is the set of images that were found so far.
 	images map[Image]bool
 	// overrides are the entries of the lists "images" in kustomization files. Each replaces the images with a
@@ -40,12 +47,14 @@ type reader struct {
 // Images returns the images that the Kubernetes manifests in the artifact refer to, sorted. open returns the
 // content of a layer.
 //
-// If a part of the artifact is too large or invalid, Images skips that part. If open fails, it skips all
-// remaining layers. In both cases it returns the images that it has found together with the first error.
+// If a part of the artifact is too large, invalid or in an unknown format, Images skips that part. If open fails,
+// it skips all remaining layers. In both cases it returns the images that it has found together with the
+// first error.
 func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Image, error) {
 	r := &reader{remainingBytes: maxBytes, images: map[Image]bool{}}
 	for _, l := range a.Layers[:min(len(a.Layers), maxLayers)] {
-		if l.Size > r.remainingBytes {
+		// If a large layer need not have manifests, its first bytes may still show that it has none.
+		if l.Size > r.remainingBytes && l.file().isExpected {
 			r.recordError(errTooLarge)
 			continue
 		}
@@ -55,8 +64,7 @@ func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Ima
 			r.recordError(err)
 			break
 		}
-		name := cmp.Or(l.Annotations[titleKey], l.Digest)
-		r.recordError(r.readLayer(name, blob))
+		r.readLayer(l, blob)
 		blob.Close()
 	}
 	if len(a.Layers) > maxLayers {
@@ -75,87 +83,145 @@ func (r *reader) recordError(err error) {
 	}
 }
 
-// The first bytes of a layer show its format.
-const (
-	gzipMagic  = "\x1f\x8b"
-	tarMagic   = "ustar"
-	tarMagicAt = 257
-)
+// recordFault records what is wrong with a file. fault continues a sentence that begins with the file's name.
+func (r *reader) recordFault(f file, fault error) {
+	const maxNameLength = 100
+	r.recordError(fmt.Errorf("%q %w", phrase.Clip(f.name, maxNameLength), fault))
+}
 
-// readLayer collects the images in a layer, which is a file or a tar archive, and may be compressed with gzip.
-func (r *reader) readLayer(name string, blob io.Reader) error {
-	data, err := r.readUnpacked(blob)
+// recordReadError records that a file could not be read to its end.
+func (r *reader) recordReadError(f file, err error) {
+	if errors.Is(err, errTooLarge) {
+		r.recordError(err) // The limit concerns all files together.
+		return
+	}
+	r.recordFault(f, fmt.Errorf("can't be read: %w", err))
+}
+
+// readLayer collects the images in a layer. It deducts what it reads from r.remainingBytes even after an error, so
+// that invalid layers can't cause unlimited work.
+func (r *reader) readLayer(l Layer, blob io.Reader) {
+	f := l.file()
+	content := bufio.NewReaderSize(blob, headBytes)
+	isWorthReading, err := f.isWorthReading(content)
 	if err != nil {
-		return err
+		r.recordReadError(f, err)
+		return
+	}
+	if !isWorthReading {
+		return
+	}
+	if l.Size > r.remainingBytes {
+		r.recordError(errTooLarge)
+		return
 	}
 
-	isArchive := len(data) > tarMagicAt && bytes.HasPrefix(data[tarMagicAt:], []byte(tarMagic))
-	if isArchive {
-		return r.readArchive(data)
+	data, err := readAtMost(content, r.remainingBytes)
+	r.remainingBytes -= int64(len(data))
+	if err != nil {
+		r.recordReadError(f, err)
+		return
 	}
-	r.readFile(name, data)
-	return nil
+	r.readFile(f, data)
 }
 
-// readUnpacked returns the content of a blob, and decompresses it if necessary. It deducts the larger of the
-// packed and the unpacked size from r.remainingBytes. It does so even after an error, so that invalid layers
-// can't cause unlimited work.
-func (r *reader) readUnpacked(blob io.Reader) ([]byte, error) {
-	packed, err := readAtMost(blob, r.remainingBytes)
-	if err != nil || !bytes.HasPrefix(packed, []byte(gzipMagic)) {
-		r.remainingBytes -= int64(len(packed))
-		return packed, err
+// readFile collects the images in a file of any format.
+func (r *reader) readFile(f file, data []byte) {
+	if f.depth > maxDepth {
+		r.recordFault(f, fmt.Errorf("is packed more than %d times", maxDepth))
+		return
 	}
 
-	unpacked, err := gunzip(packed, r.remainingBytes)
-	r.remainingBytes -= int64(max(len(packed), len(unpacked)))
-	return unpacked, err
+	switch formatOf(data) {
+	case formatGzip, formatZstd:
+		r.readCompressed(f, data)
+	case formatTar:
+		r.readArchive(f, data)
+	case formatOtherArchive:
+		r.recordFault(f, errors.New("is packed in a format that fanout does not read; use tar, gzip or zstd"))
+	default:
+		r.readText(f, data)
+	}
 }
 
-// readArchive collects the images in the YAML and JSON files of a tar archive.
-func (r *reader) readArchive(data []byte) error {
+// readCompressed collects the images in a compressed file. The larger of its packed and its unpacked size counts
+// toward maxBytes, and the packed size was counted already.
+func (r *reader) readCompressed(f file, packed []byte) {
+	r.compressedCount++
+	if r.compressedCount > maxCompressed {
+		r.recordError(errTooManyCompressed)
+		return
+	}
+
+	unpacked, err := decompress(packed, r.remainingBytes+int64(len(packed)))
+	r.remainingBytes -= int64(max(0, len(unpacked)-len(packed)))
+	if err != nil {
+		r.recordReadError(f, err)
+		return
+	}
+	r.readFile(f.decompressed(), unpacked)
+}
+
+// readArchive collects the images in the files of a tar archive.
+func (r *reader) readArchive(f file, data []byte) {
 	archive := tar.NewReader(bytes.NewReader(data))
+	content := bufio.NewReaderSize(archive, headBytes)
 	// Only the size of the archive was counted toward maxBytes. Sparse files can be larger than their archive,
 	// so limit all files together to that size.
 	leftInArchive := int64(len(data))
 	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
-			return nil
+			return
 		}
 		if err != nil {
-			return err
+			r.recordReadError(f, err)
+			return
 		}
 
-		if !isManifestFile(header.Name) {
+		member := f.member(header.Name)
+		content.Reset(archive)
+		isWorthReading, err := member.isWorthReading(content)
+		if err != nil {
+			r.recordReadError(member, err)
+			return
+		}
+		if !isWorthReading {
 			continue
 		}
-		file, err := readAtMost(archive, leftInArchive)
+
+		memberData, err := readAtMost(content, leftInArchive)
 		if err != nil {
-			return err
+			r.recordReadError(member, err)
+			return
 		}
-		leftInArchive -= int64(len(file))
-		r.readFile(header.Name, file)
+		leftInArchive -= int64(len(memberData))
+		r.readFile(member, memberData)
 	}
 }
 
-// readFile collects the images in a file. It parses each YAML document separately, so that a template does not
-// hide the documents after it.
-func (r *reader) readFile(name string, data []byte) {
-	for document := range bytes.SplitSeq(data, []byte("\n---")) {
-		if err := r.readDocument(name, document); err != nil {
-			const maxNameLength = 100
-			r.recordError(fmt.Errorf("%q %w", phrase.Clip(name, maxNameLength), err))
+// readText collects the images in a file that is not packed. It parses each YAML document separately, so that a
+// template does not hide the documents after it.
+func (r *reader) readText(f file, data []byte) {
+	// A program may have appended UTF-16 to UTF-8, or the reverse. Only the first part is then decoded. Appended
+	// UTF-16 leaves zero bytes in the text, and appended UTF-8 has words that UTF-16 would spell differently.
+	text := toUTF8(data)
+	hasAppendedUTF8 := isUTF16(data) && bytes.Contains(data, []byte("apiVersion"))
+	isUnreadable := hasAppendedUTF8 || !isText(text)
+	if isUnreadable && f.isExpected {
+		r.recordFault(f, errors.New("is neither an archive nor a text in UTF-8 or UTF-16; if it has manifests, save it as UTF-8"))
+	}
+	if !f.mayBeManifest() {
+		return
+	}
+
+	for document := range bytes.SplitSeq(text, []byte("\n---")) {
+		err := r.readDocument(f, document)
+		isProse := errors.Is(err, errInvalidYAML) && !f.isExpected // such as a README that explains manifests
+		if err != nil && !isProse {
+			r.recordFault(f, err)
 		}
 	}
-}
-
-func gunzip(data []byte, limit int64) ([]byte, error) {
-	unpacked, err := gzip.NewReader(bytes.NewReader(data))
-	if err != nil {
-		return nil, err
-	}
-	return readAtMost(unpacked, limit)
 }
 
 // readAtMost reads r to its end. If r has more than limit bytes, it returns the bytes read so far and

@@ -21,7 +21,16 @@ type InvalidLine struct {
 // Decode returns a file's text as UTF-8 without a byte-order mark. It decodes UTF-16 only with that mark. Any
 // other encoding is an error, because guessing it could change the text. The result may share memory with data.
 func Decode(data []byte) ([]byte, *InvalidLine) {
-	text := decodeByMark(data)
+	text := DecodeByMark(data)
+	if invalid := findInvalidCharacter(text); invalid != nil {
+		return nil, invalid
+	}
+	return text, nil
+}
+
+// DecodeByMark is like Decode, but does not check the characters of the result.
+func DecodeByMark(data []byte) []byte {
+	text := decodeByFirstMark(data)
 
 	// If several files were concatenated, each of them may begin with a byte-order mark. Remove those marks,
 	// too.
@@ -29,16 +38,12 @@ func Decode(data []byte) ([]byte, *InvalidLine) {
 	if bytes.Contains(text, innerMark) {
 		text = bytes.ReplaceAll(text, innerMark, []byte("\n"))
 	}
-
-	if invalid := findInvalidCharacter(text); invalid != nil {
-		return nil, invalid
-	}
-	return text, nil
+	return text
 }
 
-// decodeByMark removes the byte-order mark at the start of data, and converts the rest to UTF-8 if the mark is
+// decodeByFirstMark removes the byte-order mark at the start of data, and converts the rest to UTF-8 if the mark is
 // that of UTF-16. Without a mark, it returns data unchanged.
-func decodeByMark(data []byte) []byte {
+func decodeByFirstMark(data []byte) []byte {
 	if rest, ok := bytes.CutPrefix(data, []byte("\xFF\xFE")); ok {
 		return fromUTF16(rest, binary.LittleEndian)
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -51,15 +50,16 @@ func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (wa
 // have after the rollout. If the item can't be read completely, checkArtifact returns an error together with
 // the warnings about the part that was read.
 func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutItem, after *prediction) ([]string, error) {
-	if desired.IsIndex(item.GetTarget()) {
-		return nil, nil
+	readManifest := func(digest string) ([]byte, error) {
+		m, err := pl.Content.ReadManifest(ctx, item.GetSourceRepository(), digest)
+		return m.Content, err
 	}
 
-	m, err := pl.Content.ReadManifest(ctx, item.GetSourceRepository(), item.GetTarget().GetDigest())
+	manifest, err := readManifest(item.GetTarget().GetDigest())
 	if err != nil {
 		return nil, err
 	}
-	artifact, err := manifests.ArtifactOf(m.Content)
+	artifact, err := manifests.ArtifactOf(manifest)
 	if err != nil {
 		return nil, err
 	}
@@ -67,9 +67,11 @@ func (pl *Planner) checkArtifact(ctx context.Context, item *catalogv1.RolloutIte
 		return chartWarnings(item, artifact), nil
 	}
 
-	images, err := artifact.Images(func(digest string) (io.ReadCloser, error) {
+	artifact, partsErr := artifact.WithParts(readManifest)
+	images, layersErr := artifact.Images(func(digest string) (io.ReadCloser, error) {
 		return pl.openLayer(ctx, item.GetSourceRepository(), digest)
 	})
+	err = cmp.Or(partsErr, layersErr)
 	if len(images) == 0 {
 		return nil, err
 	}
