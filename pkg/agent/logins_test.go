@@ -56,6 +56,8 @@ func testLogins(t *testing.T) {
 	ctx := withToken(t.Context(), issuer.Token(nil))
 	if r, err := admin.Access(ctx, &adminv1.AccessRequest{}); err != nil || r.GetCaller() != "oidc:carol@example.com" {
 		t.Errorf("with a token: %v, %v", r, err)
+	} else if teams := r.GetCallerDetails().GetTeams(); len(teams) != 1 || teams[0] != "release" {
+		t.Errorf("her teams are %q", teams)
 	}
 	if _, err := admin.SetFreeze(ctx, &adminv1.SetFreezeRequest{}); status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "until roles apply") {
 		t.Errorf("she froze the group before roles apply: %v", err)

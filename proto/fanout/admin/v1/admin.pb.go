@@ -11371,7 +11371,9 @@ type AccessResponse struct {
 	// everything.
 	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// caller is the name of the user who asks, as bindings name it.
-	Caller        string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
+	Caller string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
+	// caller_details is what else decides about the caller's roles. An older agent sends none.
+	CallerDetails *CallerDetails `protobuf:"bytes,80,opt,name=caller_details,json=callerDetails,proto3" json:"caller_details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11420,6 +11422,77 @@ func (x *AccessResponse) GetCaller() string {
 	return ""
 }
 
+func (x *AccessResponse) GetCallerDetails() *CallerDetails {
+	if x != nil {
+		return x.CallerDetails
+	}
+	return nil
+}
+
+// CallerDetails is what an agent knows about a caller in addition to the name.
+type CallerDetails struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// teams are the groups that the login server reports for the caller.
+	Teams []string `protobuf:"bytes,1,rep,name=teams,proto3" json:"teams,omitempty"`
+	// teams_omitted means that the login server has left the teams out of the caller's token.
+	TeamsOmitted bool `protobuf:"varint,2,opt,name=teams_omitted,json=teamsOmitted,proto3" json:"teams_omitted,omitempty"`
+	// roles_unknown is why the agent can't tell the caller's roles now. It is empty if the agent can.
+	RolesUnknown  string `protobuf:"bytes,3,opt,name=roles_unknown,json=rolesUnknown,proto3" json:"roles_unknown,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallerDetails) Reset() {
+	*x = CallerDetails{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallerDetails) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallerDetails) ProtoMessage() {}
+
+func (x *CallerDetails) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallerDetails.ProtoReflect.Descriptor instead.
+func (*CallerDetails) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+}
+
+func (x *CallerDetails) GetTeams() []string {
+	if x != nil {
+		return x.Teams
+	}
+	return nil
+}
+
+func (x *CallerDetails) GetTeamsOmitted() bool {
+	if x != nil {
+		return x.TeamsOmitted
+	}
+	return false
+}
+
+func (x *CallerDetails) GetRolesUnknown() string {
+	if x != nil {
+		return x.RolesUnknown
+	}
+	return ""
+}
+
 // LoginRequired is an error detail of UNAUTHENTICATED. It is sent if people can log in with OpenID Connect.
 type LoginRequired struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -11435,7 +11508,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11447,7 +11520,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11460,7 +11533,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -11498,7 +11571,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11510,7 +11583,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11523,7 +11596,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -11555,7 +11628,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11567,7 +11640,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11580,7 +11653,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -11621,7 +11694,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11633,7 +11706,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11646,7 +11719,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -11707,7 +11780,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11719,7 +11792,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11732,7 +11805,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -11825,7 +11898,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11837,7 +11910,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11850,7 +11923,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -11905,7 +11978,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11917,7 +11990,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11930,7 +12003,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -11978,7 +12051,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11990,7 +12063,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12003,7 +12076,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -12047,7 +12120,7 @@ type PullAccountsRequest struct {
 
 func (x *PullAccountsRequest) Reset() {
 	*x = PullAccountsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12059,7 +12132,7 @@ func (x *PullAccountsRequest) String() string {
 func (*PullAccountsRequest) ProtoMessage() {}
 
 func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12072,7 +12145,7 @@ func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsRequest.ProtoReflect.Descriptor instead.
 func (*PullAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *PullAccountsRequest) GetAccount() string {
@@ -12113,7 +12186,7 @@ type PullAccountsResponse struct {
 
 func (x *PullAccountsResponse) Reset() {
 	*x = PullAccountsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12125,7 +12198,7 @@ func (x *PullAccountsResponse) String() string {
 func (*PullAccountsResponse) ProtoMessage() {}
 
 func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12138,7 +12211,7 @@ func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsResponse.ProtoReflect.Descriptor instead.
 func (*PullAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *PullAccountsResponse) GetAccounts() []*v11.PullAccount {
@@ -12211,7 +12284,7 @@ type ChangePullAccountRequest struct {
 
 func (x *ChangePullAccountRequest) Reset() {
 	*x = ChangePullAccountRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12223,7 +12296,7 @@ func (x *ChangePullAccountRequest) String() string {
 func (*ChangePullAccountRequest) ProtoMessage() {}
 
 func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12236,7 +12309,7 @@ func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountRequest.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ChangePullAccountRequest) GetName() string {
@@ -12287,7 +12360,7 @@ type ChangePullAccountResponse struct {
 
 func (x *ChangePullAccountResponse) Reset() {
 	*x = ChangePullAccountResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12299,7 +12372,7 @@ func (x *ChangePullAccountResponse) String() string {
 func (*ChangePullAccountResponse) ProtoMessage() {}
 
 func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12312,7 +12385,7 @@ func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountResponse.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ChangePullAccountResponse) GetAccount() *v11.PullAccount {
@@ -12342,7 +12415,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12354,7 +12427,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12367,7 +12440,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -12399,7 +12472,7 @@ type CredentialsRequest struct {
 
 func (x *CredentialsRequest) Reset() {
 	*x = CredentialsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12411,7 +12484,7 @@ func (x *CredentialsRequest) String() string {
 func (*CredentialsRequest) ProtoMessage() {}
 
 func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12424,7 +12497,7 @@ func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsRequest.ProtoReflect.Descriptor instead.
 func (*CredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CredentialsRequest) GetUser() string {
@@ -12472,7 +12545,7 @@ type CredentialsResponse struct {
 
 func (x *CredentialsResponse) Reset() {
 	*x = CredentialsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12484,7 +12557,7 @@ func (x *CredentialsResponse) String() string {
 func (*CredentialsResponse) ProtoMessage() {}
 
 func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12497,7 +12570,7 @@ func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *CredentialsResponse) GetPasswords() []*CredentialsResponse_Password {
@@ -12566,7 +12639,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12578,7 +12651,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12591,7 +12664,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -12631,7 +12704,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12643,7 +12716,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12656,7 +12729,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -12689,7 +12762,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12701,7 +12774,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12714,7 +12787,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -12804,7 +12877,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12816,7 +12889,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12829,7 +12902,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -12872,7 +12945,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12884,7 +12957,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12897,7 +12970,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -12922,7 +12995,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12934,7 +13007,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12947,7 +13020,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -12986,7 +13059,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12998,7 +13071,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13011,7 +13084,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -13044,7 +13117,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13056,7 +13129,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13069,7 +13142,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 // BudgetsRequest has no fields.
@@ -13081,7 +13154,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13093,7 +13166,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13106,7 +13179,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 // BudgetsResponse lists the budgets.
@@ -13120,7 +13193,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13132,7 +13205,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13145,7 +13218,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13188,7 +13261,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13200,7 +13273,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13213,7 +13286,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -13308,7 +13381,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13320,7 +13393,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13333,7 +13406,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -13378,7 +13451,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13390,7 +13463,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13403,7 +13476,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -13471,7 +13544,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13483,7 +13556,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13496,7 +13569,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -13560,7 +13633,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13572,7 +13645,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13585,7 +13658,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -13636,7 +13709,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13648,7 +13721,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13661,7 +13734,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -13700,7 +13773,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13712,7 +13785,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13725,7 +13798,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -13779,7 +13852,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13791,7 +13864,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13804,7 +13877,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -13818,7 +13891,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13830,7 +13903,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13843,7 +13916,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -13864,7 +13937,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13876,7 +13949,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13889,7 +13962,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -13910,7 +13983,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13922,7 +13995,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13935,7 +14008,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -13963,7 +14036,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13975,7 +14048,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13988,7 +14061,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -14034,7 +14107,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14046,7 +14119,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14059,7 +14132,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -14098,7 +14171,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14110,7 +14183,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14123,7 +14196,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -14160,7 +14233,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14172,7 +14245,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14185,7 +14258,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -14215,7 +14288,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14227,7 +14300,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14240,7 +14313,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -14273,7 +14346,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14285,7 +14358,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14298,7 +14371,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -14337,7 +14410,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14349,7 +14422,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14362,7 +14435,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -14430,7 +14503,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14442,7 +14515,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14455,7 +14528,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *Link) GetGroup() string {
@@ -14601,7 +14674,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14613,7 +14686,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14626,7 +14699,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -14696,7 +14769,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14708,7 +14781,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14721,7 +14794,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -14767,7 +14840,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14779,7 +14852,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14792,7 +14865,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -14825,7 +14898,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14837,7 +14910,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14850,7 +14923,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 // CheckStandbyResponse is empty if nothing prevents the standby from becoming headquarters.
@@ -14866,7 +14939,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14878,7 +14951,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14891,7 +14964,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -14921,7 +14994,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14933,7 +15006,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14946,7 +15019,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -14976,7 +15049,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14988,7 +15061,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15001,7 +15074,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -15038,7 +15111,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15050,7 +15123,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15116,7 +15189,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15128,7 +15201,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15180,7 +15253,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[190]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15192,7 +15265,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[190]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15205,7 +15278,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -15244,7 +15317,7 @@ type CredentialsResponse_Password struct {
 
 func (x *CredentialsResponse_Password) Reset() {
 	*x = CredentialsResponse_Password{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15256,7 +15329,7 @@ func (x *CredentialsResponse_Password) String() string {
 func (*CredentialsResponse_Password) ProtoMessage() {}
 
 func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15269,7 +15342,7 @@ func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Password.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Password) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146, 0}
 }
 
 func (x *CredentialsResponse_Password) GetSite() string {
@@ -15306,7 +15379,7 @@ type CredentialsResponse_Reporter struct {
 
 func (x *CredentialsResponse_Reporter) Reset() {
 	*x = CredentialsResponse_Reporter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15318,7 +15391,7 @@ func (x *CredentialsResponse_Reporter) String() string {
 func (*CredentialsResponse_Reporter) ProtoMessage() {}
 
 func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15331,7 +15404,7 @@ func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Reporter.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Reporter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145, 1}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146, 1}
 }
 
 func (x *CredentialsResponse_Reporter) GetGroup() string {
@@ -16289,10 +16362,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12/\n" +
 	"\x13removed_protections\x18\x04 \x03(\tR\x12removedProtections\"\x0f\n" +
-	"\rAccessRequest\"[\n" +
+	"\rAccessRequest\"\xa2\x01\n" +
 	"\x0eAccessResponse\x121\n" +
 	"\x06access\x18\x01 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12\x16\n" +
-	"\x06caller\x18\x02 \x01(\tR\x06caller\"\\\n" +
+	"\x06caller\x18\x02 \x01(\tR\x06caller\x12E\n" +
+	"\x0ecaller_details\x18P \x01(\v2\x1e.fanout.admin.v1.CallerDetailsR\rcallerDetails\"o\n" +
+	"\rCallerDetails\x12\x14\n" +
+	"\x05teams\x18\x01 \x03(\tR\x05teams\x12#\n" +
+	"\rteams_omitted\x18\x02 \x01(\bR\fteamsOmitted\x12#\n" +
+	"\rroles_unknown\x18\x03 \x01(\tR\frolesUnknown\"\\\n" +
 	"\rLoginRequired\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x1b\n" +
 	"\tclient_id\x18\x02 \x01(\tR\bclientId\x12\x16\n" +
@@ -16650,7 +16728,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 194)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 195)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),         // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),        // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -16783,498 +16861,500 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*SetPlanResponse)(nil),              // 128: fanout.admin.v1.SetPlanResponse
 	(*AccessRequest)(nil),                // 129: fanout.admin.v1.AccessRequest
 	(*AccessResponse)(nil),               // 130: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),                // 131: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),             // 132: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),            // 133: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),                 // 134: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),                // 135: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),             // 136: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),            // 137: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),                // 138: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),          // 139: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),         // 140: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),     // 141: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil),    // 142: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),               // 143: fanout.admin.v1.RevokeResponse
-	(*CredentialsRequest)(nil),           // 144: fanout.admin.v1.CredentialsRequest
-	(*CredentialsResponse)(nil),          // 145: fanout.admin.v1.CredentialsResponse
-	(*TakeOverRequest)(nil),              // 146: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),             // 147: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),           // 148: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),          // 149: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),                // 150: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),               // 151: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),           // 152: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),          // 153: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),               // 154: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),              // 155: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),         // 156: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),                 // 157: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),        // 158: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),                // 159: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),         // 160: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),        // 161: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),                  // 162: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),          // 163: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),         // 164: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),       // 165: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),      // 166: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                   // 167: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),            // 168: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),           // 169: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),          // 170: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),         // 171: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),                 // 172: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),                // 173: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                         // 174: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                   // 175: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),                  // 176: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                   // 177: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),          // 178: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),         // 179: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),         // 180: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),        // 181: fanout.admin.v1.FinishRestoreResponse
-	nil,                                  // 182: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                                  // 183: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                                  // 184: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                                  // 185: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),            // 186: fanout.admin.v1.VersionChange.Now
-	nil,                                  // 187: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),          // 188: fanout.admin.v1.RegionalRollout.Ref
-	nil,                                  // 189: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil),    // 190: fanout.admin.v1.SetFreezeResponse.Shorter
-	nil,                                  // 191: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	(*CredentialsResponse_Password)(nil), // 192: fanout.admin.v1.CredentialsResponse.Password
-	(*CredentialsResponse_Reporter)(nil), // 193: fanout.admin.v1.CredentialsResponse.Reporter
-	(*v1.Trouble)(nil),                   // 194: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),          // 195: google.protobuf.Duration
-	(*v11.Descriptor)(nil),               // 196: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),        // 197: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                    // 198: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),                // 199: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),            // 200: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                   // 201: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                      // 202: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),               // 203: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                    // 204: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),              // 205: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                    // 206: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),                  // 207: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),             // 208: fanout.tree.v1.AuthorityKeys
-	(*v1.RobotDifference)(nil),           // 209: fanout.tree.v1.RobotDifference
-	(*v11.Running)(nil),                  // 210: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),              // 211: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                    // 212: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                   // 213: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),                  // 214: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                   // 215: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),            // 216: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),                 // 217: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),                  // 218: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),            // 219: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),                  // 220: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),              // 221: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),               // 222: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                   // 223: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),          // 224: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),              // 225: fanout.catalog.v1.PullAccount
-	(*v11.PullSecret)(nil),               // 226: fanout.catalog.v1.PullSecret
-	(*v11.Person)(nil),                   // 227: fanout.catalog.v1.Person
-	(*v11.ReporterToken)(nil),            // 228: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),                // 229: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                   // 230: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),              // 231: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),             // 232: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),             // 233: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                    // 234: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),             // 235: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),         // 236: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),               // 237: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),        // 238: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),              // 239: fanout.admin.v1.RunningResponse
+	(*CallerDetails)(nil),                // 131: fanout.admin.v1.CallerDetails
+	(*LoginRequired)(nil),                // 132: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),             // 133: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),            // 134: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),                 // 135: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),                // 136: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),             // 137: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),            // 138: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),                // 139: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),          // 140: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),         // 141: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),     // 142: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil),    // 143: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),               // 144: fanout.admin.v1.RevokeResponse
+	(*CredentialsRequest)(nil),           // 145: fanout.admin.v1.CredentialsRequest
+	(*CredentialsResponse)(nil),          // 146: fanout.admin.v1.CredentialsResponse
+	(*TakeOverRequest)(nil),              // 147: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),             // 148: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),           // 149: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),          // 150: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),                // 151: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),               // 152: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),           // 153: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),          // 154: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),               // 155: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),              // 156: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),         // 157: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),                 // 158: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),        // 159: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),                // 160: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),         // 161: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),        // 162: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),                  // 163: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),          // 164: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),         // 165: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),       // 166: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),      // 167: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                   // 168: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),            // 169: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),           // 170: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),          // 171: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),         // 172: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),                 // 173: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),                // 174: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                         // 175: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                   // 176: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),                  // 177: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                   // 178: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),          // 179: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),         // 180: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),         // 181: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),        // 182: fanout.admin.v1.FinishRestoreResponse
+	nil,                                  // 183: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                                  // 184: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                                  // 185: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                                  // 186: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),            // 187: fanout.admin.v1.VersionChange.Now
+	nil,                                  // 188: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),          // 189: fanout.admin.v1.RegionalRollout.Ref
+	nil,                                  // 190: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil),    // 191: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                                  // 192: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*CredentialsResponse_Password)(nil), // 193: fanout.admin.v1.CredentialsResponse.Password
+	(*CredentialsResponse_Reporter)(nil), // 194: fanout.admin.v1.CredentialsResponse.Reporter
+	(*v1.Trouble)(nil),                   // 195: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),          // 196: google.protobuf.Duration
+	(*v11.Descriptor)(nil),               // 197: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),        // 198: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                    // 199: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),                // 200: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),            // 201: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                   // 202: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                      // 203: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),               // 204: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                    // 205: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),              // 206: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                    // 207: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),                  // 208: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),             // 209: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),           // 210: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),                  // 211: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),              // 212: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                    // 213: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                   // 214: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),                  // 215: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                   // 216: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),            // 217: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),                 // 218: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),                  // 219: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),            // 220: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),                  // 221: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),              // 222: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),               // 223: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                   // 224: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),          // 225: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),              // 226: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),               // 227: fanout.catalog.v1.PullSecret
+	(*v11.Person)(nil),                   // 228: fanout.catalog.v1.Person
+	(*v11.ReporterToken)(nil),            // 229: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),                // 230: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                   // 231: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),              // 232: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),             // 233: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),             // 234: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                    // 235: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),             // 236: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),         // 237: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 238: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),        // 239: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 240: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	194, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	195, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	195, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	196, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	55,  // 6: fanout.admin.v1.PublishRequest.verify:type_name -> fanout.admin.v1.Verification
 	21,  // 7: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	196, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	196, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	197, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	197, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	197, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	197, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	198, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	198, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 12: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	198, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	199, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	200, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	197, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	199, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	200, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	201, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	198, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	17,  // 17: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	197, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	182, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	201, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	197, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	198, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	183, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	202, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	198, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	15,  // 22: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	16,  // 23: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
 	14,  // 24: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
-	194, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
-	197, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
-	197, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	197, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	202, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	202, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	197, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	197, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	194, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	197, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	203, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	204, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	205, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	197, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	206, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	207, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	194, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	208, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	209, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	197, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	195, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	198, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	198, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	198, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	203, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	203, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	198, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	198, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	195, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	198, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	204, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	205, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	206, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	198, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	207, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	208, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	195, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	209, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	210, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	198, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	21,  // 45: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	198, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	199, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	200, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	199, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	200, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	201, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
 	20,  // 49: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	210, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	183, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	197, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	197, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	194, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	197, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	207, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	197, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	211, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	184, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	198, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	198, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	195, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	198, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	208, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	24,  // 58: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	21,  // 59: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	194, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	197, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	195, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	198, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	27,  // 62: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	199, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	207, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	207, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	197, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	197, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	194, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	211, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	197, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	197, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	200, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	208, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	208, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	198, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	195, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	212, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	198, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	198, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	28,  // 72: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	207, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	197, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	197, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	208, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	198, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	31,  // 76: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	32,  // 77: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	197, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	197, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	198, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	198, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 80: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	212, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	213, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 82: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	23,  // 83: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	213, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	214, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	21,  // 85: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	60,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	214, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	215, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	215, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	216, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	38,  // 89: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	43,  // 90: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	31,  // 91: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	213, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	216, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	217, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	167, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	197, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	197, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	197, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	197, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	207, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	197, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	195, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	218, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	197, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	197, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	197, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	184, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	214, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	217, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	218, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	168, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	198, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	198, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	198, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	198, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	208, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	196, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	219, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	198, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	198, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	198, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	185, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
 	43,  // 108: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	197, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	197, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	197, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	197, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	197, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	198, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	198, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	198, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	198, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	198, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	49,  // 114: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	195, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
+	196, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
 	107, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	60,  // 117: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	61,  // 118: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	61,  // 119: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	197, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	198, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	61,  // 121: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	197, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	198, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	67,  // 123: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	66,  // 124: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	197, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	198, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	43,  // 126: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	43,  // 127: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	216, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	219, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	212, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	212, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	220, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	212, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	217, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	220, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	213, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	213, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	221, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	213, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	90,  // 134: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	91,  // 135: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	92,  // 136: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	93,  // 137: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	101, // 138: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	185, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	186, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
 	100, // 140: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
 	95,  // 141: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	221, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	214, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	222, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	215, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
 	108, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
 	106, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
 	107, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	104, // 147: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	197, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	198, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	105, // 149: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	186, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	197, // 151: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	187, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	198, // 151: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
 	101, // 152: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
 	111, // 153: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
 	113, // 154: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
 	101, // 155: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	214, // 156: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	197, // 157: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	215, // 156: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	198, // 157: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
 	118, // 158: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	187, // 159: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	188, // 159: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
 	117, // 160: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	188, // 161: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	189, // 162: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	189, // 161: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	190, // 162: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
 	21,  // 163: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	214, // 164: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	215, // 165: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	215, // 166: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	215, // 167: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	222, // 168: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	222, // 169: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	223, // 170: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	223, // 171: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	223, // 172: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	197, // 173: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	197, // 174: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	197, // 175: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	224, // 176: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	201, // 177: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	190, // 178: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	201, // 179: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	225, // 180: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	226, // 181: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	191, // 182: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	225, // 183: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	227, // 184: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
-	192, // 185: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
-	193, // 186: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
-	135, // 187: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
-	135, // 188: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
-	32,  // 189: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
-	32,  // 190: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
-	195, // 191: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	195, // 192: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	228, // 193: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	229, // 194: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	229, // 195: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	228, // 196: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	230, // 197: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	230, // 198: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	215, // 199: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	157, // 200: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	231, // 201: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	223, // 202: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	159, // 203: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	162, // 204: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	168, // 205: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	123, // 206: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	127, // 207: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	132, // 208: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	165, // 209: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	162, // 210: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	232, // 211: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	232, // 212: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	230, // 213: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	230, // 214: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	233, // 215: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	233, // 216: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	197, // 217: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	174, // 218: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	32,  // 219: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	175, // 220: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	175, // 221: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	176, // 222: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	177, // 223: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	197, // 224: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	233, // 225: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	234, // 226: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	197, // 227: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	197, // 228: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	235, // 229: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	219, // 230: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	197, // 231: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	105, // 232: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	197, // 233: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	197, // 234: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	228, // 235: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
-	8,   // 236: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 237: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	18,  // 238: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	22,  // 239: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	25,  // 240: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	29,  // 241: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	172, // 242: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	154, // 243: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	163, // 244: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	165, // 245: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	156, // 246: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	160, // 247: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	168, // 248: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	170, // 249: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	33,  // 250: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	35,  // 251: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	37,  // 252: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	39,  // 253: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	41,  // 254: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	44,  // 255: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	48,  // 256: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	50,  // 257: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	52,  // 258: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 259: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
-	58,  // 260: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	62,  // 261: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	64,  // 262: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	68,  // 263: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	70,  // 264: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	72,  // 265: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	74,  // 266: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	78,  // 267: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	76,  // 268: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	80,  // 269: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	82,  // 270: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	84,  // 271: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	180, // 272: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	178, // 273: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	46,  // 274: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	102, // 275: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	115, // 276: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	119, // 277: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	121, // 278: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	123, // 279: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	125, // 280: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	127, // 281: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	129, // 282: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	132, // 283: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	134, // 284: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	138, // 285: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	144, // 286: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
-	139, // 287: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	141, // 288: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	146, // 289: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	148, // 290: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	150, // 291: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	152, // 292: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	136, // 293: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	86,  // 294: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	88,  // 295: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	94,  // 296: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	96,  // 297: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	98,  // 298: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	112, // 299: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	109, // 300: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 301: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 302: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 303: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	236, // 304: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	237, // 305: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 306: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 307: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	19,  // 308: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	23,  // 309: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	26,  // 310: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	30,  // 311: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	173, // 312: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	155, // 313: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	164, // 314: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	166, // 315: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	158, // 316: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	161, // 317: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	169, // 318: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	171, // 319: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	34,  // 320: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	36,  // 321: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	38,  // 322: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	40,  // 323: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	42,  // 324: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	45,  // 325: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	49,  // 326: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	51,  // 327: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	57,  // 328: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 329: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
-	59,  // 330: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	63,  // 331: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	65,  // 332: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	69,  // 333: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	71,  // 334: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	73,  // 335: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	75,  // 336: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	79,  // 337: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	77,  // 338: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	81,  // 339: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	83,  // 340: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	85,  // 341: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	181, // 342: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	179, // 343: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	47,  // 344: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	103, // 345: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	116, // 346: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	120, // 347: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	122, // 348: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	124, // 349: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	126, // 350: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	128, // 351: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	130, // 352: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	133, // 353: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	135, // 354: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	143, // 355: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	145, // 356: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
-	140, // 357: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	142, // 358: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	147, // 359: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	149, // 360: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	151, // 361: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	153, // 362: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	137, // 363: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	87,  // 364: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	89,  // 365: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	95,  // 366: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	97,  // 367: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	99,  // 368: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	114, // 369: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	110, // 370: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 371: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 372: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 373: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	238, // 374: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	239, // 375: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	306, // [306:376] is the sub-list for method output_type
-	236, // [236:306] is the sub-list for method input_type
-	236, // [236:236] is the sub-list for extension type_name
-	236, // [236:236] is the sub-list for extension extendee
-	0,   // [0:236] is the sub-list for field type_name
+	215, // 164: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	216, // 165: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	216, // 166: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	216, // 167: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	223, // 168: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	223, // 169: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	224, // 170: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	131, // 171: fanout.admin.v1.AccessResponse.caller_details:type_name -> fanout.admin.v1.CallerDetails
+	224, // 172: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	224, // 173: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	198, // 174: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	198, // 175: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	198, // 176: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	225, // 177: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	202, // 178: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	191, // 179: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	202, // 180: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	226, // 181: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	227, // 182: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	192, // 183: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	226, // 184: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	228, // 185: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
+	193, // 186: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
+	194, // 187: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
+	136, // 188: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
+	136, // 189: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
+	32,  // 190: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
+	32,  // 191: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
+	196, // 192: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	196, // 193: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	229, // 194: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	230, // 195: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	230, // 196: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	229, // 197: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	231, // 198: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	231, // 199: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	216, // 200: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	158, // 201: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	232, // 202: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	224, // 203: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	160, // 204: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	163, // 205: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	169, // 206: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	123, // 207: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	127, // 208: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	133, // 209: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	166, // 210: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	163, // 211: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	233, // 212: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	233, // 213: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	231, // 214: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	231, // 215: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	234, // 216: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	234, // 217: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	198, // 218: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	175, // 219: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	32,  // 220: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	176, // 221: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	176, // 222: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	177, // 223: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	178, // 224: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	198, // 225: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	234, // 226: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	235, // 227: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	198, // 228: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	198, // 229: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	236, // 230: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	220, // 231: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	198, // 232: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	105, // 233: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	198, // 234: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	198, // 235: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	229, // 236: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
+	8,   // 237: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 238: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	18,  // 239: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	22,  // 240: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	25,  // 241: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	29,  // 242: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	173, // 243: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	155, // 244: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	164, // 245: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	166, // 246: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	157, // 247: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	161, // 248: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	169, // 249: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	171, // 250: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	33,  // 251: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	35,  // 252: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	37,  // 253: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	39,  // 254: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	41,  // 255: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	44,  // 256: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	48,  // 257: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	50,  // 258: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	52,  // 259: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 260: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
+	58,  // 261: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	62,  // 262: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	64,  // 263: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	68,  // 264: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	70,  // 265: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	72,  // 266: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	74,  // 267: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	78,  // 268: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	76,  // 269: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	80,  // 270: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	82,  // 271: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	84,  // 272: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	181, // 273: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	179, // 274: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	46,  // 275: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	102, // 276: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	115, // 277: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	119, // 278: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	121, // 279: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	123, // 280: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	125, // 281: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	127, // 282: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	129, // 283: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	133, // 284: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	135, // 285: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	139, // 286: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	145, // 287: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	140, // 288: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	142, // 289: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	147, // 290: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	149, // 291: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	151, // 292: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	153, // 293: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	137, // 294: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	86,  // 295: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	88,  // 296: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	94,  // 297: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	96,  // 298: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	98,  // 299: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	112, // 300: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	109, // 301: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 302: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 303: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 304: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	237, // 305: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	238, // 306: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 307: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 308: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	19,  // 309: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	23,  // 310: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	26,  // 311: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	30,  // 312: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	174, // 313: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	156, // 314: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	165, // 315: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	167, // 316: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	159, // 317: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	162, // 318: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	170, // 319: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	172, // 320: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	34,  // 321: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	36,  // 322: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	38,  // 323: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	40,  // 324: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	42,  // 325: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	45,  // 326: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	49,  // 327: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	51,  // 328: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	57,  // 329: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 330: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
+	59,  // 331: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	63,  // 332: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	65,  // 333: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	69,  // 334: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	71,  // 335: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	73,  // 336: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	75,  // 337: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	79,  // 338: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	77,  // 339: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	81,  // 340: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	83,  // 341: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	85,  // 342: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	182, // 343: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	180, // 344: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	47,  // 345: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	103, // 346: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	116, // 347: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	120, // 348: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	122, // 349: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	124, // 350: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	126, // 351: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	128, // 352: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	130, // 353: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	134, // 354: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	136, // 355: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	144, // 356: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	146, // 357: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	141, // 358: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	143, // 359: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	148, // 360: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	150, // 361: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	152, // 362: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	154, // 363: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	138, // 364: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	87,  // 365: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	89,  // 366: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	95,  // 367: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	97,  // 368: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	99,  // 369: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	114, // 370: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	110, // 371: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 372: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 373: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 374: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	239, // 375: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	240, // 376: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	307, // [307:377] is the sub-list for method output_type
+	237, // [237:307] is the sub-list for method input_type
+	237, // [237:237] is the sub-list for extension type_name
+	237, // [237:237] is the sub-list for extension extendee
+	0,   // [0:237] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -17291,14 +17371,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[174].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[175].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   194,
+			NumMessages:   195,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

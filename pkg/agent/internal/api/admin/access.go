@@ -45,5 +45,5 @@ func (s *AccessHandlers) Access(ctx context.Context, _ *adminv1.AccessRequest) (
 		table = access.Shown(table, caller.Person)
 	}
 
-	return &adminv1.AccessResponse{Access: table, Caller: actor}, nil
+	return &adminv1.AccessResponse{Access: table, Caller: actor, CallerDetails: guard.DetailsOf(ctx)}, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/pkg/access"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // watchGrace is how long a watch may continue after the caller's login has expired. The client then starts the
@@ -50,6 +51,22 @@ func explainOmittedTeams(ctx context.Context, err error) error {
 		return err
 	}
 	return status.Error(codes.PermissionDenied, status.Convert(err).Message()+". "+login.TeamsOmittedText)
+}
+
+// DetailsOf returns what decides about the roles of a call's caller, in addition to the name and the access table.
+func DetailsOf(ctx context.Context) *adminv1.CallerDetails {
+	caller, _ := From(ctx)
+	details := &adminv1.CallerDetails{Teams: caller.Teams}
+	if p, hasLogin := ctx.Value(loginKey{}).(*login.Person); hasLogin {
+		details.TeamsOmitted = p.TeamsOmitted
+	}
+
+	if caller.guard != nil {
+		if err := caller.guard.checkRolesAreKnown(caller); err != nil {
+			details.RolesUnknown = status.Convert(err).Message()
+		}
+	}
+	return details
 }
 
 // loggedInCaller returns the caller that WithLogin has stored in the context.

@@ -65,5 +65,15 @@ func TestLogin_RolesNotKnown(t *testing.T) {
 		if status.Code(err) != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
+
+		// Everybody may ask for their own roles, and learns that they are not known.
+		details, err := g.Invoke(ctx, adminv1.AdminService_Access_FullMethodName, &adminv1.AccessRequest{},
+			func(ctx context.Context, _ any) (any, error) { return DetailsOf(ctx), nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if reason := details.(*adminv1.CallerDetails).GetRolesUnknown(); (reason == "") != (want == codes.OK) {
+			t.Errorf("with %s, the roles are unknown because of %q", want, reason)
+		}
 	}
 }

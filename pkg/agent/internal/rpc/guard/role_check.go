@@ -63,13 +63,19 @@ func (g *Guard) newRoleCheck(rules access.Method, caller Caller, req any) func()
 	return func() error { return g.checkAction(caller, req, action) }
 }
 
+// checkRolesAreKnown returns an error while the access table is out of date, because an empty table would allow
+// everything. The user of the agent's own machine needs no role.
+func (g *Guard) checkRolesAreKnown(caller Caller) error {
+	if g.Ready == nil || caller.Name == access.Local {
+		return nil
+	}
+	return g.Ready()
+}
+
 // checkAction returns an error unless a person's current roles allow the action that req asks for.
 func (g *Guard) checkAction(caller Caller, req any, action access.Action) error {
-	// Refuse the call while the access table is out of date, because an empty table would allow everything.
-	if g.Ready != nil && caller.Name != access.Local {
-		if err := g.Ready(); err != nil {
-			return err
-		}
+	if err := g.checkRolesAreKnown(caller); err != nil {
+		return err
 	}
 
 	// The answer will be limited to the caller's region, the groups that the caller may view. So one such group
