@@ -79,6 +79,17 @@ func TestDescribe(t *testing.T) {
 	if _, errs, code := hq.ctlWithStderr("describe", "team/ap:1"); code != 1 || !strings.Contains(string(errs), "similar names: team/app:1") {
 		t.Errorf("of nothing that there is: exit %d: %s", code, errs)
 	}
+	for typed, want := range map[string]string{
+		"site gd-x":     `no site "gd-x" is known here; 'fanoutctl tree' lists them; similar names: gd-a`,
+		"site hq/gd":    "hq/gd is a group, not a site; run 'fanoutctl describe site gd-a'",
+		"group gd-a":    "gd-a is a site of hq/gd, not a group",
+		"ref team/ap:1": "similar names: team/app:1",
+	} {
+		_, errs, code := hq.ctlWithStderr(strings.Fields("describe " + typed)...)
+		if code != 1 || !strings.Contains(string(errs), want) {
+			t.Errorf("describe %s: exit %d: %s", typed, code, errs)
+		}
+	}
 
 	// A client that follows a site's events at headquarters sees that the site's link was lost and restored,
 	// although its request uses that link.

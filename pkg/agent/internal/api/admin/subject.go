@@ -81,6 +81,19 @@ func (x subject) exists(o *overview.Overview, health tree.HealthView) bool {
 // unknownSubjectError returns the error for a name that matches nothing. It suggests similar names, but only
 // refs that the caller may view.
 func unknownSubjectError(ctx context.Context, o *overview.Overview, health tree.HealthView, name string) error {
+	// If the user has named the kind, look for similar names of that kind. With a tag, the name is a ref whose
+	// project happens to be called like a kind.
+	kind, rest, hasSlash := strings.Cut(name, "/")
+	isPlainName := hasSlash && !strings.ContainsAny(rest, ":@")
+	switch {
+	case isPlainName && kind == kindSite:
+		return o.UnknownSite(health, rest, "describe site")
+	case isPlainName && kind == kindGroup:
+		return o.UnknownGroup(health, rest)
+	case hasSlash && kind == kindRef:
+		name = rest
+	}
+
 	callerRegion := guard.RegionOf(ctx)
 	refs := slices.DeleteFunc(o.RefsLike(name), func(ref string) bool {
 		return !callerRegion.SubscribesTo(pasted.Parse(ref).FullRepository())
