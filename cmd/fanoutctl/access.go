@@ -287,7 +287,7 @@ func (a *app) splitCommand(root *cobra.Command, args []string) (command, subject
 		}
 	}
 
-	if found.HasSubCommands() || len(rest) > 1 {
+	if takesOnlySubcommands(found) || len(rest) > 1 {
 		return "", "", wrongUsage(`"`+strings.Join(fields, " ")+`" is not one command with one REF or GROUP`, "To see the commands, run: fanoutctl help "+command)
 	}
 	if len(rest) == 1 {

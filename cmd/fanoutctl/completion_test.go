@@ -11,7 +11,7 @@ import (
 
 func TestCompletion(t *testing.T) {
 	server := onSocket(t, &fake{
-		tree: treeOnce(&adminv1.TreeGroup{Group: "hq"}, &adminv1.TreeGroup{Group: "hq/guangdong"}),
+		tree: treeOnce(&adminv1.TreeGroup{Group: "hq", Members: []*adminv1.TreeMember{{Site: "hq-a"}}}, &adminv1.TreeGroup{Group: "hq/guangdong"}),
 		images: func(_ *adminv1.ImagesRequest, s grpc.ServerStreamingServer[adminv1.ImagesResponse]) error {
 			for _, ref := range []string{"base/os:1", "team/app:1", "team/app:2", "team/web:1"} {
 				if err := s.Send(&adminv1.ImagesResponse{Ref: ref}); err != nil {
@@ -30,6 +30,13 @@ func TestCompletion(t *testing.T) {
 		{[]string{"publish", "team/app:1", "base"}, "base/os:1"},
 		{[]string{"images", "team"}, "team/app team/web"},
 		{[]string{"tree", "hq/"}, "hq/guangdong"},
+		{[]string{"get", "sites", ""}, "hq-a"},
+		{[]string{"get", "sites", "hq-a", "--group", "hq/"}, "hq/guangdong"},
+		{[]string{"describe", "s"}, "site"},
+		{[]string{"describe", "site", "hq"}, "hq-a"},
+		{[]string{"describe", "group", "hq"}, "hq hq/guangdong"},
+		{[]string{"describe", "ref", "base"}, "base/os:1"},
+		{[]string{"describe", "site", "hq-a", ""}, ""},
 		{[]string{"tree", "-o", ""}, "table json yaml"},
 	}
 	for _, tc := range tests {

@@ -32,20 +32,22 @@ var kindNames = map[string]string{
 // listCommands maps other things that users of kubectl may try to "get" to the commands that list them.
 var listCommands = map[string]string{
 	"rollout": "rollout list",
-	"site":    "tree",
-	"node":    "tree",
+	"site":    "get sites",
+	"node":    "get sites",
 	"image":   "images",
 	"event":   "events",
 	"link":    "links",
 }
 
 func (a *app) getCommand() *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "get [KIND [NAME…]]",
-		Short: "Print the settings of the fabric as files",
+		Short: "List sites, or print the settings of the fabric as files",
 		Long: `List the settings of the fabric. KIND is groups, budgets, policies, plans or access. With -o yaml,
-print them as "fanoutctl apply" reads them. Only an agent of headquarters has all of them.`,
-		Example:           "  fanoutctl get\n  fanoutctl get -o yaml > fabric.yaml\n  fanoutctl get budget offices -o yaml",
+print them as "fanoutctl apply" reads them. Only an agent of headquarters has all of them.
+
+"fanoutctl get sites" lists the sites.`,
+		Example:           "  fanoutctl get sites\n  fanoutctl get\n  fanoutctl get -o yaml > fabric.yaml\n  fanoutctl get budget offices -o yaml",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: fixedCompletion("groups", "budgets", "policies", "plans", "access"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -68,6 +70,10 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 			})
 		},
 	}
+
+	// Each kind that is no setting is a subcommand, with its own flags and help.
+	cmd.AddCommand(a.getSitesCommand())
+	return cmd
 }
 
 // parseGetArgs splits the arguments [KIND [NAME…]]. kind is empty if there are no arguments.
@@ -81,7 +87,7 @@ func parseGetArgs(args []string) (kind string, names []string, err error) {
 		return kind, args[1:], nil
 	}
 
-	hint := "Use groups, budgets, policies, plans or access."
+	hint := "Use groups, budgets, policies, plans or access. For sites, run: fanoutctl get sites"
 	if command, ok := listCommands[strings.TrimSuffix(word, "s")]; ok {
 		hint = "Run: fanoutctl " + command
 	}

@@ -24,6 +24,7 @@ var commandSuggestions = map[string]string{
 	"resume":                 "rollout resume",
 	"ls":                     "images",
 	"list":                   "images",
+	"sites":                  "get sites",
 	"logs":                   "events",
 	"health":                 "status",
 	"create":                 "apply",

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -15,6 +16,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
 )
+
+// errSeveralRegions means that the user has to choose a region.
+var errSeveralRegions = errors.New("permission denied: you may view several regions, but not all groups")
 
 // retryInRegion runs call, and repeats it for the user's own region if the user may not view the whole fabric.
 // A region is a group together with all groups below it.
@@ -37,8 +41,8 @@ func retryInRegion(ctx context.Context, c *client.Client, group *string, call fu
 		return call()
 	}
 	return &advice.Error{
-		What: "permission denied: you may view several regions, but not all groups",
-		Err:  err,
+		What: errSeveralRegions.Error(),
+		Err:  errors.Join(err, errSeveralRegions),
 		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", ")),
 	}
 }

@@ -121,7 +121,7 @@ func (a *app) commands() []commandGroup {
 // otherCommands returns the commands that the help lists last.
 func (a *app) otherCommands() []*cobra.Command {
 	return []*cobra.Command{
-		a.joinCommand(), a.loginCommand(), a.logoutCommand(), a.configCommand(),
+		a.joinCommand(), a.loginCommand(), a.logoutCommand(), a.whoamiCommand(), a.configCommand(),
 		a.versionCommand(), a.demoCommand(), a.savingsCommand(),
 	}
 }
@@ -242,7 +242,7 @@ func describeCompletion(root *cobra.Command) {
 
 // flagError rewrites an error from parsing the flags in plain words.
 func flagError(cmd *cobra.Command, err error) error {
-	if given := cmd.Flags().Args(); len(given) > 0 && cmd.HasAvailableSubCommands() {
+	if given := cmd.Flags().Args(); len(given) > 0 && takesOnlySubcommands(cmd) {
 		// The subcommand is probably misspelled, and the flag belongs to the intended one. Report the subcommand.
 		return noArgs(cmd, given)
 	}
@@ -256,6 +256,12 @@ func flagError(cmd *cobra.Command, err error) error {
 		return errors.New(strings.Replace(err.Error(), numErr.Error(), text, 1))
 	}
 	return err
+}
+
+// takesOnlySubcommands reports whether any word after cmd must be a subcommand. "get" has subcommands, but its usage
+// also names arguments.
+func takesOnlySubcommands(cmd *cobra.Command) bool {
+	return cmd.HasAvailableSubCommands() && cmd.Use == cmd.Name()
 }
 
 // recordStartOnRun wraps RunE of cmd and of all commands below it, so that each sets commandStarted when it

@@ -54,37 +54,14 @@ this agent knows itself, and the exit code is 1.`,
 		Args:              argsBetween(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &adminv1.TreeRequest{Watch: watch}
-			if len(args) > 0 {
-				req.Group = args[0]
-			}
 			if displayed.Depth < 0 {
 				return wrongUsage(fmt.Sprintf("--depth %d is negative: use a number of levels, such as 2, or 0 for all", displayed.Depth), "")
 			}
 
-			printedNote := false
-			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
-				showTree := func(r *adminv1.TreeResponse) error {
-					displayed.Tree = view.TreeOf(r)
-
-					// If the user has asked for a group above the agent's own, print a note once: the agent
-					// can't report on that group.
-					groups := displayed.Groups
-					startsBelowRequest := len(groups) > 0 && strings.HasPrefix(groups[0].Group, req.GetGroup()+"/")
-					if startsBelowRequest && !printedNote {
-						printedNote = true
-						fmt.Fprintf(a.stderr, "This agent only knows %s and the groups below it. To see all of %s, "+
-							"connect to an agent of %[2]s.\n", screen.Clean(groups[0].Group), screen.Clean(req.GetGroup()))
-					}
-
-					noLeaderReason := r.GetNoRoot()
-					return errors.Join(show(displayed), partialAnswerError(watch, noLeaderReason))
-				}
-				// If no group is given and the user may view only one region, retryInRegion asks for that
-				// region.
-				return retryInRegion(ctx, c, &req.Group, func() error {
-					return client.ReceiveEach(ctx, silenceLimit(watch), c.Tree, req, showTree)
-				})
+			group := strings.Join(args, "") // There is at most one argument.
+			return a.streamTree(cmd.Context(), group, watch, func(tree view.Tree) (document, error) {
+				displayed.Tree = tree
+				return displayed, nil
 			})
 		},
 	}
@@ -96,6 +73,41 @@ this agent knows itself, and the exit code is 1.`,
 	f.BoolVar(&displayed.Wide, "wide", false, "also show registries, disks, certificates and versions")
 	a.addFoldFlag(cmd, "show healthy subtrees in a large tree too")
 	return cmd
+}
+
+// streamTree prints a document about a group and the groups below it, once or as a watch. If group is empty, it
+// covers all groups that the user may view. documentOf builds the document from the tree. If it returns an error,
+// too, the document is still printed, unless it is nil.
+func (a *app) streamTree(ctx context.Context, group string, watch bool, documentOf func(view.Tree) (document, error)) error {
+	req := &adminv1.TreeRequest{Group: group, Watch: watch}
+	printedNote := false
+	return a.streamDocuments(ctx, watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
+		showTree := func(r *adminv1.TreeResponse) error {
+			tree := view.TreeOf(r)
+
+			// If the user has asked for a group above the agent's own, print a note once: the agent can't
+			// report on that group.
+			groups := tree.Groups
+			startsBelowRequest := len(groups) > 0 && strings.HasPrefix(groups[0].Group, req.GetGroup()+"/")
+			if startsBelowRequest && !printedNote {
+				printedNote = true
+				fmt.Fprintf(a.stderr, "This agent only knows %s and the groups below it. To see all of %s, "+
+					"connect to an agent of %[2]s.\n", screen.Clean(groups[0].Group), screen.Clean(req.GetGroup()))
+			}
+
+			doc, err := documentOf(tree)
+			if doc != nil {
+				err = errors.Join(show(doc), err)
+			}
+			noLeaderReason := r.GetNoRoot()
+			return errors.Join(err, partialAnswerError(watch, noLeaderReason))
+		}
+
+		// If no group is given and the user may view only one region, retryInRegion asks for that region.
+		return retryInRegion(ctx, c, &req.Group, func() error {
+			return client.ReceiveEach(ctx, silenceLimit(watch), c.Tree, req, showTree)
+		})
+	})
 }
 
 // unlimitedArgs is the maximum for commands that take any number of arguments.

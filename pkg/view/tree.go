@@ -107,12 +107,7 @@ func mayLackRow(prob Problem) bool {
 // table returns the table of groups and sites. If the style folds long tables, healthy groups may only be
 // counted.
 func (p Picture) table(s Style) string {
-	head := []string{"GROUP / SITE", "STATE", "REVISION", "LAG", "REFS LEFT", "BYTES LEFT", "RATE", "ETA"}
-	if p.Wide {
-		head = append(head, "REGISTRY", "DISK", "CERTIFICATE", "VERSION")
-	}
-	head = append(head, "CONTACT", "REASON")
-
+	head := append([]string{"GROUP / SITE"}, p.statusHeadings()...)
 	rows := p.rows()
 	hiddenHealthy := 0
 	if s.shouldFold(len(rows)) {
@@ -126,6 +121,15 @@ func (p Picture) table(s Style) string {
 
 	hiddenStates := slices.Repeat([]string{"healthy"}, hiddenHealthy)
 	return table(s, head, rows) + foldedText("hidden group", hiddenStates, false /* hasDisplayedRows */)
+}
+
+// statusHeadings returns the headings of the columns that follow the name of a group or a site.
+func (p Picture) statusHeadings() []string {
+	head := []string{"STATE", "REVISION", "LAG", "REFS LEFT", "BYTES LEFT", "RATE", "ETA"}
+	if p.Wide {
+		head = append(head, "REGISTRY", "DISK", "CERTIFICATE", "VERSION")
+	}
+	return append(head, "CONTACT", "REASON")
 }
 
 // problemsFirst returns a copy of p that hides healthy subtrees, and lists unhealthy subtrees before their
@@ -401,6 +405,12 @@ func (m Member) nameWithRoles(group Group) string {
 
 // memberRow returns the row of the site m, which is a member of the placed group.
 func (p Picture) memberRow(placed placedGroup, m Member) []cell {
+	name := plain(strings.Repeat("  ", placed.depth+1) + m.nameWithRoles(placed.group))
+	return append([]cell{name}, p.statusCells(m)...)
+}
+
+// statusCells returns the cells of a site below statusHeadings.
+func (p Picture) statusCells(m Member) []cell {
 	lag := ""
 	if m.Lag > 0 || m.LagSeconds >= 1 {
 		lag = lagText(m.Lag, m.LagSeconds)
@@ -411,7 +421,6 @@ func (p Picture) memberRow(placed placedGroup, m Member) []cell {
 	}
 
 	row := []cell{
-		plain(strings.Repeat("  ", placed.depth+1) + m.nameWithRoles(placed.group)),
 		stateCell(m.State),
 		number(revision),
 		number(lag),
