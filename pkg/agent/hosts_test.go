@@ -76,3 +76,17 @@ func TestPageFromLoopback(t *testing.T) {
 		}
 	}
 }
+
+// TestHosts_PageURL: the links of notifications work without an entry in http.hosts.
+func TestHosts_PageURL(t *testing.T) {
+	t.Parallel()
+	handler := guard.OnlyHosts(config.HTTP{Hosts: "localhost\n", PageURL: "https://Page.example.com:8443/"},
+		http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	for host, want := range map[string]int{"page.example.com:8443": 200, "other.example.com": 421} {
+		w := httptest.NewRecorder()
+		handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://"+host+"/", nil))
+		if w.Code != want {
+			t.Errorf("%s: %d, want %d", host, w.Code, want)
+		}
+	}
+}

@@ -137,6 +137,9 @@ type HTTP struct {
 	// PageFrom selects from where the web page and the HTTP API can be read without a login: "anywhere" or
 	// "loopback". Empty means "anywhere".
 	PageFrom string `yaml:"pageFrom"`
+	// PageURL is the address at which people open the web page, such as https://fanout.example.com. Notifications
+	// link to it, and the server answers under its host name. If it is empty, notifications have no links.
+	PageURL string `yaml:"pageURL"`
 }
 
 // Reporter admits a reporter whose token was created by another tool, such as the Helm chart. A reporter is a

@@ -185,12 +185,42 @@ func (c *Config) validate(v *validator) {
 	c.validateLogins(v)
 	c.validateVerifiers(v)
 	c.validateWebhook(v)
+	c.validatePageURL(v)
 
 	for i, name := range c.HTTP.Hosts.List() {
 		host := origin.Host(name)
 		if host == "" || strings.ContainsAny(host, ":/*@ ") {
 			v.failItem("http.hosts", i, "%q is not a host name; write one without a port, such as fanout.example.com", name)
 		}
+	}
+}
+
+// maxPageURLBytes limits http.pageURL, since a link takes its room from the text of a chat message.
+const maxPageURLBytes = 200
+
+// validatePageURL checks http.pageURL.
+func (c *Config) validatePageURL(v *validator) {
+	const key = "http.pageURL"
+	address := c.HTTP.PageURL
+	if address == "" {
+		return
+	}
+
+	// A chat that looks for links in a text ends them at these characters.
+	endsLink := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"<>\|`, r) }
+
+	u, err := url.Parse(address)
+	switch {
+	case len(address) > maxPageURLBytes:
+		v.fail(key, "has %d bytes; write an address of at most %d", len(address), maxPageURLBytes)
+	case err == nil && u.User != nil:
+		v.fail(key, "contains a user, which each chat would show; remove it")
+	case err != nil || !isHTTPURL(u) || u.Hostname() == "":
+		v.fail(key, "%q is not an http or https address; write the address of the web page, such as https://fanout.example.com", address)
+	case strings.ContainsAny(address, "?#"):
+		v.fail(key, "%q has a query or a fragment; remove everything from the first ? or #", address)
+	case strings.ContainsFunc(address, endsLink):
+		v.fail(key, "%q has a character at which chats end a link; write the address in ASCII, without spaces, quotes or angle brackets", address)
 	}
 }
 

@@ -54,7 +54,7 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 
 	// First add the sections that are missing. Then add the missing keys within the existing sections.
 	mergeMapping(node, commonNode, keepExisting)
-	for _, name := range []string{"oidc", "rollouts", "registry"} {
+	for _, name := range []string{"http", "oidc", "rollouts", "registry"} {
 		section := mappingValue(node, name)
 		if section == nil {
 			continue
@@ -72,7 +72,11 @@ func (s *Site) addCommonKeys(node *yaml.Node) error {
 // commonEntries returns those of the common keys that apply to this site.
 func (s *Site) commonEntries() []entry {
 	common := s.commonKeys
-	entries := []entry{{"notify", common.Notify}, {"oidc", common.OIDC}}
+	entries := []entry{
+		{"notify", common.Notify},
+		{"http", []entry{{"pageURL", common.PageURL}}},
+		{"oidc", common.OIDC},
+	}
 
 	// rollouts.logins is valid only with the rollouts.checks that came with it. A section "rollouts" in Extra
 	// would replace those checks.

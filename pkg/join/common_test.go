@@ -48,6 +48,7 @@ func parsedConfig(t *testing.T, s *Site) *config.Config {
 func firstMember(t *testing.T) *config.Config {
 	s := newMember(t, "harbor", `
 mode: shadow
+http: {pageURL: "https://fanout.example.com"}
 registry: {username: robot, passwordFile: DIR/robot, projects: {quota: 5GiB}}
 notify: [{url: "https://chat.example.com/a?b=c#d", format: feishu, secretFile: DIR/chat, group: hq/gd}]
 oidc: {issuer: "https://login.example.com", clientID: "007", clientSecretFile: DIR/tls.key, redirectURL: "https://a/login/callback"}
@@ -98,6 +99,9 @@ func TestCommonKeys_MembersAgree(t *testing.T) {
 		}
 		if got.OIDC.RedirectURL != "" || got.Registry.Username != "" {
 			t.Errorf("%s has the keys of another machine: %+v", registry, got)
+		}
+		if got.HTTP.PageURL != first.HTTP.PageURL || got.HTTP.Hosts == "" {
+			t.Errorf("%s has the keys %+v", registry, got.HTTP)
 		}
 		requireFiles(t, s.Dir, "chat", "tls.key", "tls.key-2", "token")
 	}

@@ -66,7 +66,7 @@ tls:
 
 # More keys of fanoutd.yaml: see docs/configuration.md. They replace those that the chart sets.
 # ${NAME} stands for a variable that env defines. Put texts such as "1.10", "0755" and "no" in quotes.
-config: {}
+config: {}                   # such as {http: {pageURL: "https://fanout.example.com"}}, to which notifications link
 secrets: []                  # secrets to mount. In config, name their files as /etc/fanout/secrets/NAME/KEY
 env: []                      # such as [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}]
 

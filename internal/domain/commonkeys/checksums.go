@@ -27,6 +27,10 @@ func Checksums(c *config.Config) map[string]string {
 	v := linesByKey{"trust.records": {c.Trust.Records}}
 	v.addOIDC(c)
 	v.addNotify(c.Notify)
+	if len(c.Notify) > 0 {
+		// Each member may link to its own page, but the links should not vanish when another member leads.
+		v.add("http.pageURL", strconv.FormatBool(c.HTTP.PageURL != ""))
+	}
 	if c.Headquarters() {
 		v.addHeadquarters(c)
 	}

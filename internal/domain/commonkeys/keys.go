@@ -24,6 +24,8 @@ type Keys struct {
 	Notify []config.Notify
 	OIDC   config.OIDC
 	Logins []config.CheckLogin
+	// PageURL is the address of the web page, to which notifications link.
+	PageURL string
 
 	// RegistryType is the type of the sender's registry. Mode, Projects and Repositories apply only to a
 	// member whose registry has the same type.
@@ -45,6 +47,7 @@ func Encode(c *config.Config) ([]byte, error) {
 		Notify:       c.Notify,
 		OIDC:         c.OIDC,
 		Logins:       commonLogins(c),
+		PageURL:      c.HTTP.PageURL,
 		RegistryType: c.Registry.Type,
 		Mode:         c.Mode,
 		Projects:     c.Registry.Projects,

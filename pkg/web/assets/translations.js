@@ -122,6 +122,7 @@ export const translations = {
   "chat-not-back": ["{0}。另有 {1}尚未回滚"],
   "chat-not-healthy": ["{0}。另有 {1}不健康"],
   "chat-not-in": ["未完成：{0}"],
+  "chat-open": ["在 fanout 中打开"],
   "chat-or": ["或驳回"],
   "chat-or-back": ["或回滚"],
   "chat-past-check": ["或跳过检查"],

@@ -37,6 +37,7 @@ func TestCompareSettings(t *testing.T) {
 		"no login at a check":  {func(c *config.Config) { c.Rollouts.Logins = nil }, "rollouts.logins"},
 		"shadow mode":          {func(c *config.Config) { c.Mode = config.ModeShadow }, "mode"},
 		"no notifications":     {func(c *config.Config) { c.Notify = nil }, "notify"},
+		"links only here":      {func(c *config.Config) { c.HTTP.PageURL = "https://page" }, "http.pageURL"},
 		"an address in a file": {func(c *config.Config) { c.Notify = []config.Notify{{URLFile: file}} }, ""},
 		"other logins": {func(c *config.Config) { c.OIDC.Issuer, c.Trust.Records = "https://login", "signed" },
 			"oidc, trust.records"},

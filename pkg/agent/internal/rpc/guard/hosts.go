@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -12,9 +13,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// OnlyHosts returns a handler that serves only requests for the host names in http.hosts, for localhost, or
-// for an IP address. If http.hosts is empty, it serves all requests. If c.HostsOnlyForPage is set, health
-// probes, metrics and webhooks may use any host name.
+// OnlyHosts returns a handler that serves only requests for the host names in http.hosts and http.pageURL, for
+// localhost, or for an IP address. If http.hosts is empty, it serves all requests. If c.HostsOnlyForPage is set,
+// health probes, metrics and webhooks may use any host name.
 //
 // This prevents DNS rebinding, in which a web site points its own name at this agent, and reads the answers in
 // a visitor's browser.
@@ -26,6 +27,9 @@ func OnlyHosts(c config.HTTP, next http.Handler) http.Handler {
 	allowed := []string{"", "localhost"} // health checks with HTTP 1.0 name no host
 	for _, name := range c.Hosts.List() {
 		allowed = append(allowed, origin.Host(name))
+	}
+	if page, err := url.Parse(c.PageURL); err == nil {
+		allowed = append(allowed, origin.Host(page.Hostname()))
 	}
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -22,10 +22,10 @@ import (
 // configuration, and its key "format" names the service.
 //
 // All texts are sent as plain text, so that text from a user, such as the reason for a rollback, can't mention
-// anybody or contain markup.
+// anybody or contain markup. The link to the web page therefore travels apart from the text.
 type chat struct {
 	// body returns the value to send as JSON. secret is empty if the target does not require signatures.
-	body func(text, secret string, now time.Time) any
+	body func(text string, page link, secret string, now time.Time) any
 	// sign returns the address with a signature added. It is nil if the service does not sign its addresses.
 	sign func(address, secret string, now time.Time) string
 	// check returns an error if the body of a response with a 2xx status shows that the message was not
@@ -77,17 +77,20 @@ var chats = map[string]chat{
 	"teams":    {body: teamsBody, check: checkTeamsAnswer},
 }
 
-func slackBody(text, _ string, _ time.Time) any {
-	text = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(text)
+func slackBody(text string, page link, _ string, _ time.Time) any {
+	text = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(page.after(text))
 	return object{"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}
 }
 
 // feishuBody returns a post whose title is the first line of text. Feishu expects the signature in the body.
-func feishuBody(text, secret string, now time.Time) any {
+func feishuBody(text string, page link, secret string, now time.Time) any {
 	title, rest, _ := strings.Cut(text, "\n")
 	var lines [][]object
 	for line := range strings.SplitSeq(rest, "\n") {
 		lines = append(lines, []object{{"tag": "text", "text": line}})
+	}
+	if page.address != "" {
+		lines = append(lines, []object{{"tag": "a", "text": page.label, "href": page.address}})
 	}
 
 	post := object{"zh_cn": object{"title": title, "content": lines}}
@@ -101,8 +104,8 @@ func feishuBody(text, secret string, now time.Time) any {
 	return body
 }
 
-func dingTalkBody(text, _ string, _ time.Time) any {
-	return object{"msgtype": "text", "text": object{"content": text}, "at": object{"isAtAll": false}}
+func dingTalkBody(text string, page link, _ string, _ time.Time) any {
+	return object{"msgtype": "text", "text": object{"content": page.after(text)}, "at": object{"isAtAll": false}}
 }
 
 // signDingTalkAddress adds the time and its signature to the query of an address. It returns an invalid
@@ -121,13 +124,13 @@ func signDingTalkAddress(address, secret string, now time.Time) string {
 	return u.String()
 }
 
-func weComBody(text, _ string, _ time.Time) any {
+func weComBody(text string, page link, _ string, _ time.Time) any {
 	text = strings.ReplaceAll(text, "<@", "< @") // "<@" would mention a user
-	return object{"msgtype": "text", "text": object{"content": text}}
+	return object{"msgtype": "text", "text": object{"content": page.after(text)}}
 }
 
-// teamsBody returns an Adaptive Card with one block for each line of text.
-func teamsBody(text, _ string, _ time.Time) any {
+// teamsBody returns an Adaptive Card with one block for each line of text, and a button for the link.
+func teamsBody(text string, page link, _ string, _ time.Time) any {
 	var lines []object
 	for line := range strings.SplitSeq(text, "\n") {
 		lines = append(lines, object{"type": "RichTextBlock", "inlines": []object{{"type": "TextRun", "text": line}}})
@@ -139,6 +142,10 @@ func teamsBody(text, _ string, _ time.Time) any {
 		"version": "1.2",
 		"body":    lines,
 	}
+	if page.address != "" {
+		card["actions"] = []object{{"type": "Action.OpenUrl", "title": page.label, "url": page.address}}
+	}
+
 	attachment := object{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
 	return object{"type": "message", "attachments": []object{attachment}}
 }

@@ -93,7 +93,7 @@ func (t *Targets) SendTest(ctx context.Context, site, actor string) []TestResult
 				Time:    now,
 				Data:    object{"actor": actor},
 			}
-			test := notice{event: t.withCommonFields(event), message: message.render(n.translations), queuedAt: time.Now()}
+			test := notice{event: t.withCommonFields(event, frontPage), message: message.render(n.translations), queuedAt: time.Now()}
 			err := n.send(ctx, test)
 
 			// Do not record errBusy. A test is not retried, so the target would count as busy until the next

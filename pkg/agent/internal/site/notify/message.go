@@ -21,9 +21,12 @@ const maxMessageSize = 1900
 // String returns the message in English.
 func (m Message) String() string { return m.render(nil) }
 
-// render returns the message in Chinese, or in English if table is nil. If the message is too long, its
-// longest lines are shortened, so that the short lines with commands stay whole.
-func (m Message) render(table *chinese.Table) string {
+// render returns the message in Chinese, or in English if table is nil.
+func (m Message) render(table *chinese.Table) string { return m.renderBeside("" /* address */, table) }
+
+// renderBeside is like render, but leaves room for the address of a link. If the message is too long, its longest
+// lines are shortened, so that the short lines with commands stay whole.
+func (m Message) renderBeside(address string, table *chinese.Table) string {
 	var lines []string
 	for _, s := range m {
 		text := s.GetText()
@@ -36,7 +39,7 @@ func (m Message) render(table *chinese.Table) string {
 	}
 
 	// Clip the lines to a shrinking limit until the message fits.
-	isTooLong := func() bool { return len(strings.Join(lines, "\n")) > maxMessageSize }
+	isTooLong := func() bool { return len(strings.Join(lines, "\n"))+len(address) > maxMessageSize }
 	for limit := maxMessageSize / 2; isTooLong() && limit > 0; limit = limit * 3 / 4 {
 		for i, line := range lines {
 			lines[i] = phrase.Clip(line, limit)

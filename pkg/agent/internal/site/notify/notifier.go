@@ -72,6 +72,8 @@ type Event struct {
 	Time            time.Time `json:"time"`
 	DataContentType string    `json:"datacontenttype"`
 	Data            any       `json:"data"`
+	// URL is an extension attribute with the link to the web page. A chat gets this link, too.
+	URL string `json:"url,omitempty"`
 }
 
 // notice is a notification in the queue of a target.
@@ -451,7 +453,10 @@ func (n *notifier) payloadFor(item notice, address, secret string) payload {
 		text += "\n" + delayed.render(n.translations)
 	}
 
-	out := payload{address: address, contentType: "application/json; charset=UTF-8", content: c.body(text, secret, now)}
+	label := Message{sentence.New("chat-open", "Open in fanout")}
+	page := link{address: item.event.URL, label: label.render(n.translations)}
+
+	out := payload{address: address, contentType: "application/json; charset=UTF-8", content: c.body(text, page, secret, now)}
 	if c.sign != nil && secret != "" {
 		out.address = c.sign(address, secret, now)
 	}

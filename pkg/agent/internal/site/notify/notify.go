@@ -28,7 +28,9 @@ type Values interface {
 // and a notifier that sends it. Targets is safe for concurrent use.
 type Targets struct {
 	// group is the path of this agent's group.
-	group     string
+	group string
+	// pageURL is the address of the web page. It is empty if notifications have no links.
+	pageURL   string
 	notifiers []*notifier
 }
 
@@ -52,7 +54,7 @@ func New(
 			return nil, err
 		}
 	}
-	return &Targets{group: cfg.Group, notifiers: notifiers}, nil
+	return &Targets{group: cfg.Group, pageURL: cfg.HTTP.PageURL, notifiers: notifiers}, nil
 }
 
 // Run sends notifications until ctx ends, whether this agent leads or not.
@@ -66,6 +68,7 @@ func (t *Targets) Run(ctx context.Context) {
 
 // Step contains the two forms in which a step of a rollout is sent.
 type Step struct {
+	// Event has the ID of the rollout as its subject.
 	Event Event
 	// Message is empty if chats do not get the step.
 	Message Message
@@ -81,7 +84,8 @@ func (t *Targets) AddStep(groups []string, stepFor func(top string) *Step) {
 			continue
 		}
 		if step := stepFor(n.target.Group); step != nil {
-			n.add(notice{event: t.withCommonFields(step.Event), message: step.Message.render(n.translations)})
+			event := t.withCommonFields(step.Event, rolloutPlace(step.Event.Subject))
+			n.add(notice{event: event, message: step.Message.renderBeside(event.URL, n.translations)})
 		}
 	}
 }
@@ -93,11 +97,13 @@ func (t *Targets) EndTerm() {
 	}
 }
 
-// withCommonFields returns e with the fields that all events of this agent share.
-func (t *Targets) withCommonFields(e Event) Event {
+// withCommonFields returns e with the fields that all events of this agent share, and with the link to a place on
+// the web page.
+func (t *Targets) withCommonFields(e Event, place string) Event {
 	e.SpecVersion = "1.0"
 	e.Source = "/fanout/" + t.group
 	e.DataContentType = "application/json"
+	e.URL = t.addressOf(place)
 	return e
 }
 

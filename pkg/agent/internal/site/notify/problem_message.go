@@ -14,7 +14,7 @@ import (
 //
 // Its first line is "fanout: SEVERITY: CAUSE: SUBJECTS", with "ended" as the severity if the problems are
 // over. Do not change the start of that line, since people's filters rely on it.
-func (n *notifier) messageOf(problems []Problem, names Names) string {
+func (n *notifier) messageOf(problems []Problem, names Names) Message {
 	var subjects, affected []string
 	for _, p := range problems {
 		subject := Message{p.subjectName(names)}
@@ -42,7 +42,7 @@ func (n *notifier) messageOf(problems []Problem, names Names) string {
 	if !first.hasEnded() {
 		message = append(message, n.details(first)...)
 	}
-	return message.render(n.translations)
+	return message
 }
 
 // details returns the lines that describe what is wrong, why it matters, and what to do.

@@ -84,15 +84,17 @@ func (t *Targets) AddProblems(problems []Problem, names Names, snap *catalog.Sna
 		selected := n.selectFrom(problems, snap)
 		if n.isChat() {
 			for _, similar := range groupByCause(selected) {
+				event := similar[0].event() // not sent; its ID identifies the notice in the queue
+				event.URL = t.addressOf(n.placeOf(similar...))
 				notices = append(notices, notice{
-					event:     similar[0].event(), // not sent; its ID identifies the notice in the queue
-					message:   n.messageOf(similar, names),
+					event:     event,
+					message:   n.messageOf(similar, names).renderBeside(event.URL, n.translations),
 					isProblem: true,
 				})
 			}
 		} else {
 			for _, p := range selected {
-				notices = append(notices, notice{event: t.withCommonFields(p.event()), isProblem: true})
+				notices = append(notices, notice{event: t.withCommonFields(p.event(), n.placeOf(p)), isProblem: true})
 			}
 		}
 		n.add(notices...)

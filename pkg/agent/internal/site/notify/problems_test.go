@@ -106,7 +106,7 @@ func TestMessage_LongTexts(t *testing.T) {
 	long := strings.Repeat("页页页\n", 600)
 	p := outage(long, long)
 	p.Summary, p.Command = long, long
-	if m := new(notifier).messageOf([]Problem{p, p}, nil); len(m) > 2000 || strings.Count(m, "\n") != 7 {
+	if m := new(notifier).messageOf([]Problem{p, p}, nil).String(); len(m) > 2000 || strings.Count(m, "\n") != 7 {
 		t.Errorf("%d bytes in %q", len(m), m)
 	}
 }

@@ -18,6 +18,8 @@ type storedNotice struct {
 	Message string    `json:"message"`
 	Since   time.Time `json:"since"`
 	Problem bool      `json:"problem,omitempty"`
+	// URL is the link of a chat message.
+	URL string `json:"url,omitempty"`
 	// Event is nil if the target is a chat.
 	Event *Event `json:"event,omitempty"`
 }
@@ -51,7 +53,9 @@ func (n *notifier) storeQueue() {
 			continue
 		}
 		stored := storedNotice{ID: item.event.ID, Message: item.message, Since: item.queuedAt, Problem: item.isProblem}
-		if !n.isChat() {
+		if n.isChat() {
+			stored.URL = item.event.URL
+		} else {
 			stored.Event = &item.event
 		}
 		list = append(list, stored)
@@ -74,7 +78,7 @@ func (n *notifier) loadQueue(values Values) error {
 	}
 
 	for _, stored := range list {
-		event := Event{ID: stored.ID} // a chat needs only the ID
+		event := Event{ID: stored.ID, URL: stored.URL} // a chat needs no other field
 		if stored.Event != nil {
 			event = *stored.Event
 		}
