@@ -25,19 +25,20 @@ func (a *Agent) buildAPI() (err error) {
 // buildAdminServers creates one admin server for each source of calls: the agent itself, its listeners, and
 // the tunnel from the groups above.
 func (a *Agent) buildAdminServers() {
-	// All servers must share these locks.
+	// All servers must share these locks. They also share the labels of images, so that each image is read once.
 	releaseLocks := new(promotion.Turns)
 	settingsLock := new(wait.Lock)
+	labels := promotion.NewLabelCache()
 
 	localBase := a.adminBase()
 	localBase.Local = true
-	a.admin = a.newAdminServer(localBase, releaseLocks, settingsLock)
+	a.admin = a.newAdminServer(localBase, releaseLocks, settingsLock, labels)
 
-	a.listenerAdmin = a.newAdminServer(a.adminBase(), releaseLocks, settingsLock)
+	a.listenerAdmin = a.newAdminServer(a.adminBase(), releaseLocks, settingsLock, labels)
 
 	tunnelBase := a.adminBase()
 	tunnelBase.Tunnel = true
-	a.tunnelAdmin = a.newAdminServer(tunnelBase, releaseLocks, settingsLock)
+	a.tunnelAdmin = a.newAdminServer(tunnelBase, releaseLocks, settingsLock, labels)
 }
 
 // adminBase returns the parts that all handlers of the admin service use.
@@ -56,10 +57,12 @@ func (a *Agent) adminBase() *admin.Base {
 
 // newAdminServer returns the admin server for one source of calls. releaseLocks serializes the changes of
 // releases, and settingsLock those of the settings.
-func (a *Agent) newAdminServer(base *admin.Base, releaseLocks *promotion.Turns, settingsLock *wait.Lock) *admin.Server {
+func (a *Agent) newAdminServer(
+	base *admin.Base, releaseLocks *promotion.Turns, settingsLock *wait.Lock, labels *promotion.LabelCache,
+) *admin.Server {
 	groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher, Issuer: a.issuer.Issuer}
 	publishing := a.newPublishHandlers(base, groups)
-	planner := a.newPlanner(publishing)
+	planner := a.newPlanner(publishing, labels)
 	sites := &admin.SiteHandlers{
 		Base:         base,
 		AgentVersion: a.Version,
@@ -157,7 +160,7 @@ func (a *Agent) newPublishHandlers(base *admin.Base, groups *admin.GroupHandlers
 }
 
 // newPlanner returns the promotion planner of one admin server.
-func (a *Agent) newPlanner(publishing *admin.PublishHandlers) *promotion.Planner {
+func (a *Agent) newPlanner(publishing *admin.PublishHandlers, labels *promotion.LabelCache) *promotion.Planner {
 	return &promotion.Planner{
 		Config:    a.Config,
 		Env:       a.env,
@@ -172,6 +175,7 @@ func (a *Agent) newPlanner(publishing *admin.PublishHandlers) *promotion.Planner
 		Doctor:    a.doctor,
 		Overview:  a.overview,
 		Explainer: a.explainer,
+		Labels:    labels,
 		// A promotion first publishes the pushed images. It does so through the handlers, because they check
 		// the rights of the caller.
 		Look:    publishing.LookUpAt,

@@ -4544,7 +4544,18 @@ type ImagesResponse struct {
 	// version has the same meaning as in WhereResponse.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
 	// held_version is like version, but for the digest in held.
-	HeldVersion   string `protobuf:"bytes,51,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
+	HeldVersion string `protobuf:"bytes,51,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
+	// staging is set if the tag's newest image was pushed to a repository with staged delivery, and the tag has not
+	// been promoted. It is "staged" if the image waits for a promotion, "promoted" if it was promoted as another tag,
+	// and "rolled-back" if its rollout was rolled back or refused by a gate.
+	Staging string `protobuf:"bytes,70,opt,name=staging,proto3" json:"staging,omitempty"`
+	// follows_versions means that rollouts move this tag from one version to the next, as they do with a tag "live".
+	FollowsVersions bool `protobuf:"varint,71,opt,name=follows_versions,json=followsVersions,proto3" json:"follows_versions,omitempty"`
+	// ready is the number of sites that have the content of the image, with or without the tag. Like delivered, it is
+	// known only if sites is not 0.
+	Ready uint32 `protobuf:"varint,72,opt,name=ready,proto3" json:"ready,omitempty"`
+	// failed is the number of sites at which the delivery fails. It is known only if sites is not 0.
+	Failed        uint32 `protobuf:"varint,73,opt,name=failed,proto3" json:"failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4696,6 +4707,34 @@ func (x *ImagesResponse) GetHeldVersion() string {
 		return x.HeldVersion
 	}
 	return ""
+}
+
+func (x *ImagesResponse) GetStaging() string {
+	if x != nil {
+		return x.Staging
+	}
+	return ""
+}
+
+func (x *ImagesResponse) GetFollowsVersions() bool {
+	if x != nil {
+		return x.FollowsVersions
+	}
+	return false
+}
+
+func (x *ImagesResponse) GetReady() uint32 {
+	if x != nil {
+		return x.Ready
+	}
+	return 0
+}
+
+func (x *ImagesResponse) GetFailed() uint32 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
 }
 
 // EventsRequest selects events.
@@ -9673,7 +9712,10 @@ type ImageVersion struct {
 	// revision is its label org.opencontainers.image.revision. It is empty if the image has no such label.
 	Revision string `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// created is when it was built. It is absent if it is not known.
-	Created       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created,proto3" json:"created,omitempty"`
+	Created *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created,proto3" json:"created,omitempty"`
+	// source is its label org.opencontainers.image.source, without a login. It is usually a URL, but whoever builds the
+	// image can write any text there. It is empty if the image has no such label.
+	Source        string `protobuf:"bytes,70,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9736,6 +9778,69 @@ func (x *ImageVersion) GetCreated() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *ImageVersion) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+// Verdict is what the verifiers that a policy requires have decided about an image.
+type Verdict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// result is "admitted" if all verifiers have admitted the image, "overridden" if an admin has admitted it in their
+	// place, "missing" if a verifier has not admitted it, and "not-required" if the policy names no verifier.
+	Result string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
+	// verifiers are the names of the required verifiers. If the result is "missing", they are those without a verdict.
+	Verifiers     []string `protobuf:"bytes,2,rep,name=verifiers,proto3" json:"verifiers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Verdict) Reset() {
+	*x = Verdict{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Verdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Verdict) ProtoMessage() {}
+
+func (x *Verdict) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
+func (*Verdict) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *Verdict) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *Verdict) GetVerifiers() []string {
+	if x != nil {
+		return x.Verifiers
+	}
+	return nil
+}
+
 // VersionChange describes how a rollout changes one ref.
 type VersionChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9744,14 +9849,16 @@ type VersionChange struct {
 	// to is the image that is promoted.
 	To *ImageVersion `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	// now is sorted by wave.
-	Now           []*VersionChange_Now `protobuf:"bytes,3,rep,name=now,proto3" json:"now,omitempty"`
+	Now []*VersionChange_Now `protobuf:"bytes,3,rep,name=now,proto3" json:"now,omitempty"`
+	// verdict is about the promoted image, under the current policy of the ref. Older agents leave it out.
+	Verdict       *Verdict `protobuf:"bytes,70,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VersionChange) Reset() {
 	*x = VersionChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9763,7 +9870,7 @@ func (x *VersionChange) String() string {
 func (*VersionChange) ProtoMessage() {}
 
 func (x *VersionChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9776,7 +9883,7 @@ func (x *VersionChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange.ProtoReflect.Descriptor instead.
 func (*VersionChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *VersionChange) GetRef() string {
@@ -9796,6 +9903,13 @@ func (x *VersionChange) GetTo() *ImageVersion {
 func (x *VersionChange) GetNow() []*VersionChange_Now {
 	if x != nil {
 		return x.Now
+	}
+	return nil
+}
+
+func (x *VersionChange) GetVerdict() *Verdict {
+	if x != nil {
+		return x.Verdict
 	}
 	return nil
 }
@@ -9823,7 +9937,7 @@ type RolledBack struct {
 
 func (x *RolledBack) Reset() {
 	*x = RolledBack{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9835,7 +9949,7 @@ func (x *RolledBack) String() string {
 func (*RolledBack) ProtoMessage() {}
 
 func (x *RolledBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9848,7 +9962,7 @@ func (x *RolledBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBack.ProtoReflect.Descriptor instead.
 func (*RolledBack) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RolledBack) GetRef() string {
@@ -9932,7 +10046,7 @@ type PreflightSite struct {
 
 func (x *PreflightSite) Reset() {
 	*x = PreflightSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9944,7 +10058,7 @@ func (x *PreflightSite) String() string {
 func (*PreflightSite) ProtoMessage() {}
 
 func (x *PreflightSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9957,7 +10071,7 @@ func (x *PreflightSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightSite.ProtoReflect.Descriptor instead.
 func (*PreflightSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *PreflightSite) GetSite() string {
@@ -10045,7 +10159,7 @@ type RegistryAuthorityRequest struct {
 
 func (x *RegistryAuthorityRequest) Reset() {
 	*x = RegistryAuthorityRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10057,7 +10171,7 @@ func (x *RegistryAuthorityRequest) String() string {
 func (*RegistryAuthorityRequest) ProtoMessage() {}
 
 func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10070,7 +10184,7 @@ func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RegistryAuthorityRequest) GetSite() string {
@@ -10108,7 +10222,7 @@ type RegistryAuthorityResponse struct {
 
 func (x *RegistryAuthorityResponse) Reset() {
 	*x = RegistryAuthorityResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10120,7 +10234,7 @@ func (x *RegistryAuthorityResponse) String() string {
 func (*RegistryAuthorityResponse) ProtoMessage() {}
 
 func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10133,7 +10247,7 @@ func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
@@ -10163,7 +10277,7 @@ type NodeLogins struct {
 
 func (x *NodeLogins) Reset() {
 	*x = NodeLogins{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10175,7 +10289,7 @@ func (x *NodeLogins) String() string {
 func (*NodeLogins) ProtoMessage() {}
 
 func (x *NodeLogins) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10188,7 +10302,7 @@ func (x *NodeLogins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLogins.ProtoReflect.Descriptor instead.
 func (*NodeLogins) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *NodeLogins) GetClosedProjects() []string {
@@ -10218,7 +10332,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10230,7 +10344,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10243,7 +10357,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -10281,7 +10395,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10293,7 +10407,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10306,7 +10420,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Need) GetRepository() string {
@@ -10366,7 +10480,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10378,7 +10492,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10391,7 +10505,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -10450,14 +10564,16 @@ type RolloutsRequest struct {
 	// with watch.
 	Parts bool `protobuf:"varint,11,opt,name=parts,proto3" json:"parts,omitempty"`
 	// regional lets an agent below headquarters answer a request for the list, with RolloutsResponse.regional.
-	Regional      bool `protobuf:"varint,50,opt,name=regional,proto3" json:"regional,omitempty"`
+	Regional bool `protobuf:"varint,50,opt,name=regional,proto3" json:"regional,omitempty"`
+	// versions asks for RolloutsResponse.versions. Older agents ignore it.
+	Versions      bool `protobuf:"varint,70,opt,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10469,7 +10585,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10482,7 +10598,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -10520,6 +10636,13 @@ func (x *RolloutsRequest) GetRegional() bool {
 	return false
 }
 
+func (x *RolloutsRequest) GetVersions() bool {
+	if x != nil {
+		return x.Versions
+	}
+	return false
+}
+
 // RolloutsResponse is the status of the rollouts.
 type RolloutsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -10541,14 +10664,17 @@ type RolloutsResponse struct {
 	HalfWay []string `protobuf:"bytes,6,rep,name=half_way,json=halfWay,proto3" json:"half_way,omitempty"`
 	// regional is set in place of rollouts if an agent below headquarters answers. The rollout whose refs changed
 	// last comes first.
-	Regional      []*RegionalRollout `protobuf:"bytes,50,rep,name=regional,proto3" json:"regional,omitempty"`
+	Regional []*RegionalRollout `protobuf:"bytes,50,rep,name=regional,proto3" json:"regional,omitempty"`
+	// versions describes the images of the rollouts, by the ID of each. It is set only if the request asks for it. A
+	// list has it only for the rollouts that are not archived.
+	Versions      map[string]*RolloutVersions `protobuf:"bytes,70,rep,name=versions,proto3" json:"versions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10560,7 +10686,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10573,7 +10699,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -10625,6 +10751,73 @@ func (x *RolloutsResponse) GetRegional() []*RegionalRollout {
 	return nil
 }
 
+func (x *RolloutsResponse) GetVersions() map[string]*RolloutVersions {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+// RolloutVersions describes which versions a rollout replaces, and which it brings.
+type RolloutVersions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// changes has an entry for each item of the rollout, in their order. Its field now has what the groups served before
+	// the rollout. A version is a tag of the image if one is known, and otherwise its label.
+	//
+	// A list describes only the first item of each rollout, without labels and verdicts. A watch of one rollout may lack
+	// the labels at first, and sends them as soon as they are read.
+	Changes []*VersionChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// previous_release is the version of the last release file with the same name whose rollout has succeeded before
+	// this one started. It is empty if headquarters knows none, or if the rollout has no release file.
+	PreviousRelease string `protobuf:"bytes,2,opt,name=previous_release,json=previousRelease,proto3" json:"previous_release,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *RolloutVersions) Reset() {
+	*x = RolloutVersions{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RolloutVersions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RolloutVersions) ProtoMessage() {}
+
+func (x *RolloutVersions) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RolloutVersions.ProtoReflect.Descriptor instead.
+func (*RolloutVersions) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+}
+
+func (x *RolloutVersions) GetChanges() []*VersionChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *RolloutVersions) GetPreviousRelease() string {
+	if x != nil {
+		return x.PreviousRelease
+	}
+	return ""
+}
+
 // RegionalRollout is what a group below headquarters knows of a rollout, from its records and the reports of its sites.
 type RegionalRollout struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -10642,7 +10835,7 @@ type RegionalRollout struct {
 
 func (x *RegionalRollout) Reset() {
 	*x = RegionalRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10654,7 +10847,7 @@ func (x *RegionalRollout) String() string {
 func (*RegionalRollout) ProtoMessage() {}
 
 func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10667,7 +10860,7 @@ func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout.ProtoReflect.Descriptor instead.
 func (*RegionalRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RegionalRollout) GetId() string {
@@ -10706,7 +10899,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10718,7 +10911,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10731,7 +10924,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -10775,7 +10968,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10787,7 +10980,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10800,7 +10993,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -10851,7 +11044,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10863,7 +11056,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10876,7 +11069,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -10902,7 +11095,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10914,7 +11107,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10927,7 +11120,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -10941,7 +11134,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10953,7 +11146,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10966,7 +11159,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -10993,7 +11186,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11005,7 +11198,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11018,7 +11211,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -11057,7 +11250,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11069,7 +11262,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11082,7 +11275,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -11115,7 +11308,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11127,7 +11320,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11140,7 +11333,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -11154,7 +11347,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11166,7 +11359,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11179,7 +11372,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -11205,7 +11398,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11217,7 +11410,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11230,7 +11423,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -11271,7 +11464,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11283,7 +11476,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11296,7 +11489,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -11336,7 +11529,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11348,7 +11541,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11361,7 +11554,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 // AccessResponse describes who may do what.
@@ -11380,7 +11573,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11392,7 +11585,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11405,7 +11598,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -11444,7 +11637,7 @@ type CallerDetails struct {
 
 func (x *CallerDetails) Reset() {
 	*x = CallerDetails{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11456,7 +11649,7 @@ func (x *CallerDetails) String() string {
 func (*CallerDetails) ProtoMessage() {}
 
 func (x *CallerDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11469,7 +11662,7 @@ func (x *CallerDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerDetails.ProtoReflect.Descriptor instead.
 func (*CallerDetails) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *CallerDetails) GetTeams() []string {
@@ -11508,7 +11701,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11520,7 +11713,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11533,7 +11726,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -11571,7 +11764,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11583,7 +11776,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11596,7 +11789,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -11628,7 +11821,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11640,7 +11833,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11653,7 +11846,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -11694,7 +11887,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11706,7 +11899,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11719,7 +11912,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -11780,7 +11973,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11792,7 +11985,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11805,7 +11998,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -11898,7 +12091,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11910,7 +12103,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11923,7 +12116,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -11978,7 +12171,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11990,7 +12183,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12003,7 +12196,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -12051,7 +12244,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12063,7 +12256,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12076,7 +12269,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -12120,7 +12313,7 @@ type PullAccountsRequest struct {
 
 func (x *PullAccountsRequest) Reset() {
 	*x = PullAccountsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12132,7 +12325,7 @@ func (x *PullAccountsRequest) String() string {
 func (*PullAccountsRequest) ProtoMessage() {}
 
 func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12145,7 +12338,7 @@ func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsRequest.ProtoReflect.Descriptor instead.
 func (*PullAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *PullAccountsRequest) GetAccount() string {
@@ -12186,7 +12379,7 @@ type PullAccountsResponse struct {
 
 func (x *PullAccountsResponse) Reset() {
 	*x = PullAccountsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12198,7 +12391,7 @@ func (x *PullAccountsResponse) String() string {
 func (*PullAccountsResponse) ProtoMessage() {}
 
 func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12211,7 +12404,7 @@ func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsResponse.ProtoReflect.Descriptor instead.
 func (*PullAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *PullAccountsResponse) GetAccounts() []*v11.PullAccount {
@@ -12284,7 +12477,7 @@ type ChangePullAccountRequest struct {
 
 func (x *ChangePullAccountRequest) Reset() {
 	*x = ChangePullAccountRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12296,7 +12489,7 @@ func (x *ChangePullAccountRequest) String() string {
 func (*ChangePullAccountRequest) ProtoMessage() {}
 
 func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12309,7 +12502,7 @@ func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountRequest.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ChangePullAccountRequest) GetName() string {
@@ -12360,7 +12553,7 @@ type ChangePullAccountResponse struct {
 
 func (x *ChangePullAccountResponse) Reset() {
 	*x = ChangePullAccountResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12372,7 +12565,7 @@ func (x *ChangePullAccountResponse) String() string {
 func (*ChangePullAccountResponse) ProtoMessage() {}
 
 func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12385,7 +12578,7 @@ func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountResponse.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ChangePullAccountResponse) GetAccount() *v11.PullAccount {
@@ -12415,7 +12608,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12427,7 +12620,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12440,7 +12633,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -12472,7 +12665,7 @@ type CredentialsRequest struct {
 
 func (x *CredentialsRequest) Reset() {
 	*x = CredentialsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12484,7 +12677,7 @@ func (x *CredentialsRequest) String() string {
 func (*CredentialsRequest) ProtoMessage() {}
 
 func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12497,7 +12690,7 @@ func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsRequest.ProtoReflect.Descriptor instead.
 func (*CredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *CredentialsRequest) GetUser() string {
@@ -12545,7 +12738,7 @@ type CredentialsResponse struct {
 
 func (x *CredentialsResponse) Reset() {
 	*x = CredentialsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12557,7 +12750,7 @@ func (x *CredentialsResponse) String() string {
 func (*CredentialsResponse) ProtoMessage() {}
 
 func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12570,7 +12763,7 @@ func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CredentialsResponse) GetPasswords() []*CredentialsResponse_Password {
@@ -12639,7 +12832,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12651,7 +12844,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12664,7 +12857,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -12704,7 +12897,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12716,7 +12909,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12729,7 +12922,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -12762,7 +12955,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12774,7 +12967,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12787,7 +12980,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -12877,7 +13070,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12889,7 +13082,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12902,7 +13095,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -12945,7 +13138,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12957,7 +13150,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12970,7 +13163,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -12995,7 +13188,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13007,7 +13200,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13020,7 +13213,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -13059,7 +13252,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13071,7 +13264,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13084,7 +13277,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -13117,7 +13310,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13129,7 +13322,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13142,7 +13335,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 // BudgetsRequest has no fields.
@@ -13154,7 +13347,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13166,7 +13359,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13179,7 +13372,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 // BudgetsResponse lists the budgets.
@@ -13193,7 +13386,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13205,7 +13398,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13218,7 +13411,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13261,7 +13454,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13273,7 +13466,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13286,7 +13479,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -13381,7 +13574,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13393,7 +13586,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13406,7 +13599,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -13451,7 +13644,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13463,7 +13656,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13476,7 +13669,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -13544,7 +13737,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13556,7 +13749,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13569,7 +13762,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -13633,7 +13826,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13645,7 +13838,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13658,7 +13851,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -13709,7 +13902,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13721,7 +13914,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13734,7 +13927,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -13773,7 +13966,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13785,7 +13978,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13798,7 +13991,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -13852,7 +14045,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13864,7 +14057,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13877,7 +14070,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -13891,7 +14084,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13903,7 +14096,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13916,7 +14109,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -13937,7 +14130,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13949,7 +14142,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13962,7 +14155,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -13983,7 +14176,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13995,7 +14188,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14008,7 +14201,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -14036,7 +14229,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14048,7 +14241,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14061,7 +14254,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -14107,7 +14300,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14119,7 +14312,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14132,7 +14325,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -14171,7 +14364,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14183,7 +14376,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14196,7 +14389,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -14233,7 +14426,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14245,7 +14438,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14258,7 +14451,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -14288,7 +14481,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14300,7 +14493,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14313,7 +14506,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -14346,7 +14539,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14358,7 +14551,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14371,7 +14564,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -14410,7 +14603,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14422,7 +14615,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14435,7 +14628,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -14503,7 +14696,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14515,7 +14708,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14528,7 +14721,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *Link) GetGroup() string {
@@ -14674,7 +14867,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14686,7 +14879,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14699,7 +14892,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -14769,7 +14962,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14781,7 +14974,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14794,7 +14987,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -14840,7 +15033,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14852,7 +15045,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14865,7 +15058,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -14898,7 +15091,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14910,7 +15103,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14923,7 +15116,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
 }
 
 // CheckStandbyResponse is empty if nothing prevents the standby from becoming headquarters.
@@ -14939,7 +15132,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14951,7 +15144,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14964,7 +15157,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -14994,7 +15187,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15006,7 +15199,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15019,7 +15212,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -15049,7 +15242,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15061,7 +15254,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15074,7 +15267,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{182}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -15111,7 +15304,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15123,7 +15316,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15136,7 +15329,7 @@ func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange_Now.ProtoReflect.Descriptor instead.
 func (*VersionChange_Now) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107, 0}
 }
 
 func (x *VersionChange_Now) GetWaves() []string {
@@ -15189,7 +15382,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15201,7 +15394,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15214,7 +15407,7 @@ func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout_Ref.ProtoReflect.Descriptor instead.
 func (*RegionalRollout_Ref) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119, 0}
 }
 
 func (x *RegionalRollout_Ref) GetRef() string {
@@ -15253,7 +15446,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15265,7 +15458,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15278,7 +15471,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -15317,7 +15510,7 @@ type CredentialsResponse_Password struct {
 
 func (x *CredentialsResponse_Password) Reset() {
 	*x = CredentialsResponse_Password{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15329,7 +15522,7 @@ func (x *CredentialsResponse_Password) String() string {
 func (*CredentialsResponse_Password) ProtoMessage() {}
 
 func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15342,7 +15535,7 @@ func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Password.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Password) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148, 0}
 }
 
 func (x *CredentialsResponse_Password) GetSite() string {
@@ -15379,7 +15572,7 @@ type CredentialsResponse_Reporter struct {
 
 func (x *CredentialsResponse_Reporter) Reset() {
 	*x = CredentialsResponse_Reporter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15391,7 +15584,7 @@ func (x *CredentialsResponse_Reporter) String() string {
 func (*CredentialsResponse_Reporter) ProtoMessage() {}
 
 func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15404,7 +15597,7 @@ func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Reporter.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Reporter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146, 1}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148, 1}
 }
 
 func (x *CredentialsResponse_Reporter) GetGroup() string {
@@ -15848,7 +16041,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x14\n" +
 	"\x05local\x18\x03 \x01(\bR\x05local\x12\x1a\n" +
 	"\bcontains\x18\x04 \x01(\tR\bcontains\x12\x16\n" +
-	"\x06newest\x18\x05 \x01(\rR\x06newest\"\x99\x04\n" +
+	"\x06newest\x18\x05 \x01(\rR\x06newest\"\x8c\x05\n" +
 	"\x0eImagesResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1d\n" +
@@ -15868,7 +16061,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aexpired\x18\x14 \x01(\bR\aexpired\x12=\n" +
 	"\fpinned_until\x18\x1e \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12\x18\n" +
 	"\aversion\x182 \x01(\tR\aversion\x12!\n" +
-	"\fheld_version\x183 \x01(\tR\vheldVersion\"K\n" +
+	"\fheld_version\x183 \x01(\tR\vheldVersion\x12\x18\n" +
+	"\astaging\x18F \x01(\tR\astaging\x12)\n" +
+	"\x10follows_versions\x18G \x01(\bR\x0ffollowsVersions\x12\x14\n" +
+	"\x05ready\x18H \x01(\rR\x05ready\x12\x16\n" +
+	"\x06failed\x18I \x01(\rR\x06failed\"K\n" +
 	"\rEventsRequest\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\bR\x06follow\x12\x0e\n" +
 	"\x02of\x18\x02 \x01(\tR\x02of\x12\x12\n" +
@@ -16229,16 +16426,21 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x12\n" +
 	"\x04left\x18\x03 \x03(\tR\x04left\x12\x1a\n" +
 	"\breleased\x18\x04 \x01(\rR\breleased\x12\x16\n" +
-	"\x06groups\x18\x05 \x01(\rR\x06groups\"\x92\x01\n" +
+	"\x06groups\x18\x05 \x01(\rR\x06groups\"\xaa\x01\n" +
 	"\fImageVersion\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x124\n" +
-	"\acreated\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\"\xa1\x02\n" +
+	"\acreated\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x16\n" +
+	"\x06source\x18F \x01(\tR\x06source\"?\n" +
+	"\aVerdict\x12\x16\n" +
+	"\x06result\x18\x01 \x01(\tR\x06result\x12\x1c\n" +
+	"\tverifiers\x18\x02 \x03(\tR\tverifiers\"\xd5\x02\n" +
 	"\rVersionChange\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12-\n" +
 	"\x02to\x18\x02 \x01(\v2\x1d.fanout.admin.v1.ImageVersionR\x02to\x124\n" +
-	"\x03now\x18\x03 \x03(\v2\".fanout.admin.v1.VersionChange.NowR\x03now\x1a\x98\x01\n" +
+	"\x03now\x18\x03 \x03(\v2\".fanout.admin.v1.VersionChange.NowR\x03now\x122\n" +
+	"\averdict\x18F \x01(\v2\x18.fanout.admin.v1.VerdictR\averdict\x1a\x98\x01\n" +
 	"\x03Now\x12\x14\n" +
 	"\x05waves\x18\x01 \x03(\tR\x05waves\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x123\n" +
@@ -16295,14 +16497,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04rate\x18\x04 \x01(\x03R\x04rate\x12#\n" +
 	"\rmixed_seconds\x18\n" +
 	" \x01(\x01R\fmixedSeconds\x12'\n" +
-	"\x0fexpected_saving\x18\v \x01(\x03R\x0eexpectedSaving\"\x85\x01\n" +
+	"\x0fexpected_saving\x18\v \x01(\x03R\x0eexpectedSaving\"\xa1\x01\n" +
 	"\x0fRolloutsRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
 	"\barchived\x18\n" +
 	" \x01(\bR\barchived\x12\x14\n" +
 	"\x05parts\x18\v \x01(\bR\x05parts\x12\x1a\n" +
-	"\bregional\x182 \x01(\bR\bregional\"\xad\x03\n" +
+	"\bregional\x182 \x01(\bR\bregional\x12\x1a\n" +
+	"\bversions\x18F \x01(\bR\bversions\"\xd9\x04\n" +
 	"\x10RolloutsResponse\x126\n" +
 	"\brollouts\x18\x01 \x03(\v2\x1a.fanout.catalog.v1.RolloutR\brollouts\x12/\n" +
 	"\x05as_of\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04asOf\x122\n" +
@@ -16310,10 +16513,17 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06shared\x18\x04 \x03(\v2-.fanout.admin.v1.RolloutsResponse.SharedEntryR\x06shared\x12!\n" +
 	"\fwithout_wave\x18\x05 \x03(\tR\vwithoutWave\x12\x19\n" +
 	"\bhalf_way\x18\x06 \x03(\tR\ahalfWay\x12<\n" +
-	"\bregional\x182 \x03(\v2 .fanout.admin.v1.RegionalRolloutR\bregional\x1a9\n" +
+	"\bregional\x182 \x03(\v2 .fanout.admin.v1.RegionalRolloutR\bregional\x12K\n" +
+	"\bversions\x18F \x03(\v2/.fanout.admin.v1.RolloutsResponse.VersionsEntryR\bversions\x1a9\n" +
 	"\vSharedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a]\n" +
+	"\rVersionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x126\n" +
+	"\x05value\x18\x02 \x01(\v2 .fanout.admin.v1.RolloutVersionsR\x05value:\x028\x01\"v\n" +
+	"\x0fRolloutVersions\x128\n" +
+	"\achanges\x18\x01 \x03(\v2\x1e.fanout.admin.v1.VersionChangeR\achanges\x12)\n" +
+	"\x10previous_release\x18\x02 \x01(\tR\x0fpreviousRelease\"\xa7\x02\n" +
 	"\x0fRegionalRollout\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x128\n" +
 	"\x04refs\x18\x02 \x03(\v2$.fanout.admin.v1.RegionalRollout.RefR\x04refs\x12D\n" +
@@ -16728,7 +16938,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 195)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 198)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),         // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),        // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -16836,525 +17046,532 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*StartRolloutResponse)(nil),         // 103: fanout.admin.v1.StartRolloutResponse
 	(*SupersededRollout)(nil),            // 104: fanout.admin.v1.SupersededRollout
 	(*ImageVersion)(nil),                 // 105: fanout.admin.v1.ImageVersion
-	(*VersionChange)(nil),                // 106: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                   // 107: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),                // 108: fanout.admin.v1.PreflightSite
-	(*RegistryAuthorityRequest)(nil),     // 109: fanout.admin.v1.RegistryAuthorityRequest
-	(*RegistryAuthorityResponse)(nil),    // 110: fanout.admin.v1.RegistryAuthorityResponse
-	(*NodeLogins)(nil),                   // 111: fanout.admin.v1.NodeLogins
-	(*ReadyRequest)(nil),                 // 112: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                         // 113: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),                // 114: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),              // 115: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),             // 116: fanout.admin.v1.RolloutsResponse
-	(*RegionalRollout)(nil),              // 117: fanout.admin.v1.RegionalRollout
-	(*RolloutSite)(nil),                  // 118: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),          // 119: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),         // 120: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),              // 121: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),             // 122: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),           // 123: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),          // 124: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),                 // 125: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),                // 126: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),               // 127: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),              // 128: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),                // 129: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),               // 130: fanout.admin.v1.AccessResponse
-	(*CallerDetails)(nil),                // 131: fanout.admin.v1.CallerDetails
-	(*LoginRequired)(nil),                // 132: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),             // 133: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),            // 134: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),                 // 135: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),                // 136: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),             // 137: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),            // 138: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),                // 139: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),          // 140: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),         // 141: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),     // 142: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil),    // 143: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),               // 144: fanout.admin.v1.RevokeResponse
-	(*CredentialsRequest)(nil),           // 145: fanout.admin.v1.CredentialsRequest
-	(*CredentialsResponse)(nil),          // 146: fanout.admin.v1.CredentialsResponse
-	(*TakeOverRequest)(nil),              // 147: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),             // 148: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),           // 149: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),          // 150: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),                // 151: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),               // 152: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),           // 153: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),          // 154: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),               // 155: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),              // 156: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),         // 157: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),                 // 158: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),        // 159: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),                // 160: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),         // 161: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),        // 162: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),                  // 163: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),          // 164: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),         // 165: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),       // 166: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),      // 167: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                   // 168: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),            // 169: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),           // 170: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),          // 171: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),         // 172: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),                 // 173: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),                // 174: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                         // 175: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                   // 176: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),                  // 177: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                   // 178: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),          // 179: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),         // 180: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),         // 181: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),        // 182: fanout.admin.v1.FinishRestoreResponse
-	nil,                                  // 183: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                                  // 184: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                                  // 185: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                                  // 186: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),            // 187: fanout.admin.v1.VersionChange.Now
-	nil,                                  // 188: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),          // 189: fanout.admin.v1.RegionalRollout.Ref
-	nil,                                  // 190: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil),    // 191: fanout.admin.v1.SetFreezeResponse.Shorter
-	nil,                                  // 192: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	(*CredentialsResponse_Password)(nil), // 193: fanout.admin.v1.CredentialsResponse.Password
-	(*CredentialsResponse_Reporter)(nil), // 194: fanout.admin.v1.CredentialsResponse.Reporter
-	(*v1.Trouble)(nil),                   // 195: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),          // 196: google.protobuf.Duration
-	(*v11.Descriptor)(nil),               // 197: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),        // 198: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                    // 199: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),                // 200: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),            // 201: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                   // 202: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                      // 203: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),               // 204: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                    // 205: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),              // 206: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                    // 207: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),                  // 208: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),             // 209: fanout.tree.v1.AuthorityKeys
-	(*v1.RobotDifference)(nil),           // 210: fanout.tree.v1.RobotDifference
-	(*v11.Running)(nil),                  // 211: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),              // 212: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                    // 213: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                   // 214: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),                  // 215: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                   // 216: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),            // 217: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),                 // 218: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),                  // 219: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),            // 220: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),                  // 221: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),              // 222: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),               // 223: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                   // 224: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),          // 225: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),              // 226: fanout.catalog.v1.PullAccount
-	(*v11.PullSecret)(nil),               // 227: fanout.catalog.v1.PullSecret
-	(*v11.Person)(nil),                   // 228: fanout.catalog.v1.Person
-	(*v11.ReporterToken)(nil),            // 229: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),                // 230: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                   // 231: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),              // 232: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),             // 233: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),             // 234: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                    // 235: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),             // 236: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),         // 237: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),               // 238: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),        // 239: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),              // 240: fanout.admin.v1.RunningResponse
+	(*Verdict)(nil),                      // 106: fanout.admin.v1.Verdict
+	(*VersionChange)(nil),                // 107: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                   // 108: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),                // 109: fanout.admin.v1.PreflightSite
+	(*RegistryAuthorityRequest)(nil),     // 110: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil),    // 111: fanout.admin.v1.RegistryAuthorityResponse
+	(*NodeLogins)(nil),                   // 112: fanout.admin.v1.NodeLogins
+	(*ReadyRequest)(nil),                 // 113: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                         // 114: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),                // 115: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),              // 116: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),             // 117: fanout.admin.v1.RolloutsResponse
+	(*RolloutVersions)(nil),              // 118: fanout.admin.v1.RolloutVersions
+	(*RegionalRollout)(nil),              // 119: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),                  // 120: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),          // 121: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),         // 122: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),              // 123: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),             // 124: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),           // 125: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),          // 126: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),                 // 127: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),                // 128: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),               // 129: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),              // 130: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),                // 131: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),               // 132: fanout.admin.v1.AccessResponse
+	(*CallerDetails)(nil),                // 133: fanout.admin.v1.CallerDetails
+	(*LoginRequired)(nil),                // 134: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),             // 135: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),            // 136: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),                 // 137: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),                // 138: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),             // 139: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),            // 140: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),                // 141: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),          // 142: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),         // 143: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),     // 144: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil),    // 145: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),               // 146: fanout.admin.v1.RevokeResponse
+	(*CredentialsRequest)(nil),           // 147: fanout.admin.v1.CredentialsRequest
+	(*CredentialsResponse)(nil),          // 148: fanout.admin.v1.CredentialsResponse
+	(*TakeOverRequest)(nil),              // 149: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),             // 150: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),           // 151: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),          // 152: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),                // 153: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),               // 154: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),           // 155: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),          // 156: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),               // 157: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),              // 158: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),         // 159: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),                 // 160: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),        // 161: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),                // 162: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),         // 163: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),        // 164: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),                  // 165: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),          // 166: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),         // 167: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),       // 168: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),      // 169: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                   // 170: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),            // 171: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),           // 172: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),          // 173: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),         // 174: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),                 // 175: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),                // 176: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                         // 177: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                   // 178: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),                  // 179: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                   // 180: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),          // 181: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),         // 182: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),         // 183: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),        // 184: fanout.admin.v1.FinishRestoreResponse
+	nil,                                  // 185: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                                  // 186: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                                  // 187: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                                  // 188: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),            // 189: fanout.admin.v1.VersionChange.Now
+	nil,                                  // 190: fanout.admin.v1.RolloutsResponse.SharedEntry
+	nil,                                  // 191: fanout.admin.v1.RolloutsResponse.VersionsEntry
+	(*RegionalRollout_Ref)(nil),          // 192: fanout.admin.v1.RegionalRollout.Ref
+	nil,                                  // 193: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil),    // 194: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                                  // 195: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*CredentialsResponse_Password)(nil), // 196: fanout.admin.v1.CredentialsResponse.Password
+	(*CredentialsResponse_Reporter)(nil), // 197: fanout.admin.v1.CredentialsResponse.Reporter
+	(*v1.Trouble)(nil),                   // 198: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),          // 199: google.protobuf.Duration
+	(*v11.Descriptor)(nil),               // 200: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),        // 201: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                    // 202: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),                // 203: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),            // 204: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                   // 205: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                      // 206: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),               // 207: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                    // 208: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),              // 209: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                    // 210: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),                  // 211: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),             // 212: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),           // 213: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),                  // 214: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),              // 215: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                    // 216: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                   // 217: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),                  // 218: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                   // 219: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),            // 220: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),                 // 221: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),                  // 222: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),            // 223: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),                  // 224: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),              // 225: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),               // 226: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                   // 227: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),          // 228: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),              // 229: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),               // 230: fanout.catalog.v1.PullSecret
+	(*v11.Person)(nil),                   // 231: fanout.catalog.v1.Person
+	(*v11.ReporterToken)(nil),            // 232: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),                // 233: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                   // 234: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),              // 235: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),             // 236: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),             // 237: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                    // 238: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),             // 239: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),         // 240: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 241: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),        // 242: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 243: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	195, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	196, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	198, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	199, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	55,  // 6: fanout.admin.v1.PublishRequest.verify:type_name -> fanout.admin.v1.Verification
 	21,  // 7: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	197, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	197, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	198, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	198, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	200, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	200, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	201, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	201, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 12: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	199, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	200, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	201, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	198, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	202, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	203, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	204, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	201, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	17,  // 17: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	198, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	183, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	202, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	198, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	201, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	185, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	205, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	201, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	15,  // 22: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	16,  // 23: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
 	14,  // 24: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
-	195, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
-	198, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
-	198, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	198, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	203, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	203, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	198, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	198, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	195, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	198, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	204, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	205, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	206, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	198, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	207, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	208, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	195, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	209, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	210, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	198, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	198, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	201, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	201, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	201, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	206, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	206, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	201, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	201, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	198, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	201, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	207, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	208, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	209, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	201, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	210, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	211, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	212, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	213, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	201, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	21,  // 45: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	199, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	200, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	201, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	202, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	203, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	204, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
 	20,  // 49: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	211, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	184, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	198, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	198, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	195, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	198, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	208, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	198, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	214, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	186, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	201, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	201, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	198, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	201, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	211, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	201, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	24,  // 58: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	21,  // 59: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	195, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	198, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	198, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	201, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	27,  // 62: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	200, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	208, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	208, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	198, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	198, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	195, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	212, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	198, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	198, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	203, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	211, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	211, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	201, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	201, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	198, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	215, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	201, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	201, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	28,  // 72: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	208, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	198, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	198, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	211, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	201, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	201, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	31,  // 76: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	32,  // 77: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	198, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	198, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	201, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	201, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 80: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	213, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	216, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 82: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	23,  // 83: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	214, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	217, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	21,  // 85: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	60,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	215, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	216, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	218, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	219, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	38,  // 89: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	43,  // 90: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	31,  // 91: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	214, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	217, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	218, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	168, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	198, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	198, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	198, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	198, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	208, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	198, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	196, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	219, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	198, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	198, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	198, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	185, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	217, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	220, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	221, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	170, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	201, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	201, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	201, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	201, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	211, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	201, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	199, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	222, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	201, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	201, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	201, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	187, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
 	43,  // 108: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	198, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	198, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	198, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	198, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	198, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	201, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	201, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	201, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	201, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	201, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	49,  // 114: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	196, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
-	107, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	199, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
+	108, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	60,  // 117: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	61,  // 118: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	61,  // 119: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	198, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	201, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	61,  // 121: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	198, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	201, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	67,  // 123: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	66,  // 124: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	198, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	201, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	43,  // 126: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	43,  // 127: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	217, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	220, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	213, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	213, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	221, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	213, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	220, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	223, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	216, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	216, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	224, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	216, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	90,  // 134: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	91,  // 135: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	92,  // 136: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	93,  // 137: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	101, // 138: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	186, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	188, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
 	100, // 140: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
 	95,  // 141: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	222, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	215, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	108, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	106, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	107, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	225, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	218, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	109, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	107, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	108, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	104, // 147: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	198, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	201, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	105, // 149: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	187, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	198, // 151: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	101, // 152: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	111, // 153: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
-	113, // 154: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	101, // 155: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	215, // 156: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	198, // 157: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	118, // 158: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	188, // 159: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	117, // 160: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	189, // 161: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	190, // 162: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	21,  // 163: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	215, // 164: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	216, // 165: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	216, // 166: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	216, // 167: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	223, // 168: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	223, // 169: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	224, // 170: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	131, // 171: fanout.admin.v1.AccessResponse.caller_details:type_name -> fanout.admin.v1.CallerDetails
-	224, // 172: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	224, // 173: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	198, // 174: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	198, // 175: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	198, // 176: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	225, // 177: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	202, // 178: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	191, // 179: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	202, // 180: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	226, // 181: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	227, // 182: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	192, // 183: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	226, // 184: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	228, // 185: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
-	193, // 186: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
-	194, // 187: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
-	136, // 188: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
-	136, // 189: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
-	32,  // 190: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
-	32,  // 191: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
-	196, // 192: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	196, // 193: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	229, // 194: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	230, // 195: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	230, // 196: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	229, // 197: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	231, // 198: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	231, // 199: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	216, // 200: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	158, // 201: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	232, // 202: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	224, // 203: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	160, // 204: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	163, // 205: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	169, // 206: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	123, // 207: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	127, // 208: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	133, // 209: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	166, // 210: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	163, // 211: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	233, // 212: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	233, // 213: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	231, // 214: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	231, // 215: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	234, // 216: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	234, // 217: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	198, // 218: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	175, // 219: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	32,  // 220: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	176, // 221: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	176, // 222: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	177, // 223: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	178, // 224: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	198, // 225: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	234, // 226: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	235, // 227: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	198, // 228: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	198, // 229: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	236, // 230: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	220, // 231: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	198, // 232: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	105, // 233: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	198, // 234: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	198, // 235: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	229, // 236: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
-	8,   // 237: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 238: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	18,  // 239: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	22,  // 240: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	25,  // 241: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	29,  // 242: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	173, // 243: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	155, // 244: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	164, // 245: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	166, // 246: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	157, // 247: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	161, // 248: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	169, // 249: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	171, // 250: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	33,  // 251: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	35,  // 252: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	37,  // 253: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	39,  // 254: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	41,  // 255: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	44,  // 256: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	48,  // 257: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	50,  // 258: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	52,  // 259: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 260: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
-	58,  // 261: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	62,  // 262: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	64,  // 263: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	68,  // 264: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	70,  // 265: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	72,  // 266: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	74,  // 267: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	78,  // 268: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	76,  // 269: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	80,  // 270: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	82,  // 271: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	84,  // 272: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	181, // 273: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	179, // 274: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	46,  // 275: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	102, // 276: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	115, // 277: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	119, // 278: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	121, // 279: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	123, // 280: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	125, // 281: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	127, // 282: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	129, // 283: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	133, // 284: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	135, // 285: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	139, // 286: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	145, // 287: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
-	140, // 288: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	142, // 289: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	147, // 290: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	149, // 291: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	151, // 292: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	153, // 293: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	137, // 294: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	86,  // 295: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	88,  // 296: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	94,  // 297: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	96,  // 298: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	98,  // 299: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	112, // 300: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	109, // 301: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 302: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 303: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 304: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	237, // 305: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	238, // 306: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 307: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 308: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	19,  // 309: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	23,  // 310: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	26,  // 311: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	30,  // 312: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	174, // 313: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	156, // 314: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	165, // 315: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	167, // 316: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	159, // 317: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	162, // 318: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	170, // 319: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	172, // 320: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	34,  // 321: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	36,  // 322: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	38,  // 323: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	40,  // 324: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	42,  // 325: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	45,  // 326: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	49,  // 327: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	51,  // 328: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	57,  // 329: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 330: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
-	59,  // 331: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	63,  // 332: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	65,  // 333: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	69,  // 334: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	71,  // 335: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	73,  // 336: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	75,  // 337: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	79,  // 338: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	77,  // 339: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	81,  // 340: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	83,  // 341: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	85,  // 342: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	182, // 343: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	180, // 344: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	47,  // 345: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	103, // 346: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	116, // 347: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	120, // 348: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	122, // 349: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	124, // 350: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	126, // 351: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	128, // 352: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	130, // 353: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	134, // 354: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	136, // 355: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	144, // 356: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	146, // 357: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
-	141, // 358: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	143, // 359: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	148, // 360: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	150, // 361: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	152, // 362: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	154, // 363: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	138, // 364: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	87,  // 365: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	89,  // 366: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	95,  // 367: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	97,  // 368: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	99,  // 369: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	114, // 370: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	110, // 371: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 372: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 373: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 374: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	239, // 375: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	240, // 376: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	307, // [307:377] is the sub-list for method output_type
-	237, // [237:307] is the sub-list for method input_type
-	237, // [237:237] is the sub-list for extension type_name
-	237, // [237:237] is the sub-list for extension extendee
-	0,   // [0:237] is the sub-list for field type_name
+	189, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	106, // 151: fanout.admin.v1.VersionChange.verdict:type_name -> fanout.admin.v1.Verdict
+	201, // 152: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	101, // 153: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	112, // 154: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
+	114, // 155: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	101, // 156: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	218, // 157: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	201, // 158: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	120, // 159: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	190, // 160: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	119, // 161: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	191, // 162: fanout.admin.v1.RolloutsResponse.versions:type_name -> fanout.admin.v1.RolloutsResponse.VersionsEntry
+	107, // 163: fanout.admin.v1.RolloutVersions.changes:type_name -> fanout.admin.v1.VersionChange
+	192, // 164: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	193, // 165: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	21,  // 166: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	218, // 167: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	219, // 168: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	219, // 169: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	219, // 170: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	226, // 171: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	226, // 172: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	227, // 173: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	133, // 174: fanout.admin.v1.AccessResponse.caller_details:type_name -> fanout.admin.v1.CallerDetails
+	227, // 175: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	227, // 176: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	201, // 177: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	201, // 178: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	201, // 179: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	228, // 180: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	205, // 181: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	194, // 182: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	205, // 183: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	229, // 184: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	230, // 185: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	195, // 186: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	229, // 187: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	231, // 188: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
+	196, // 189: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
+	197, // 190: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
+	138, // 191: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
+	138, // 192: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
+	32,  // 193: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
+	32,  // 194: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
+	199, // 195: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	199, // 196: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	232, // 197: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	233, // 198: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	233, // 199: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	232, // 200: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	234, // 201: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	234, // 202: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	219, // 203: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	160, // 204: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	235, // 205: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	227, // 206: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	162, // 207: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	165, // 208: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	171, // 209: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	125, // 210: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	129, // 211: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	135, // 212: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	168, // 213: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	165, // 214: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	236, // 215: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	236, // 216: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	234, // 217: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	234, // 218: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	237, // 219: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	237, // 220: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	201, // 221: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	177, // 222: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	32,  // 223: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	178, // 224: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	178, // 225: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	179, // 226: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	180, // 227: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	201, // 228: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	237, // 229: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	238, // 230: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	201, // 231: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	201, // 232: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	239, // 233: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	223, // 234: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	201, // 235: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	105, // 236: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	118, // 237: fanout.admin.v1.RolloutsResponse.VersionsEntry.value:type_name -> fanout.admin.v1.RolloutVersions
+	201, // 238: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	201, // 239: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	232, // 240: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
+	8,   // 241: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 242: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	18,  // 243: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	22,  // 244: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	25,  // 245: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	29,  // 246: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	175, // 247: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	157, // 248: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	166, // 249: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	168, // 250: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	159, // 251: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	163, // 252: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	171, // 253: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	173, // 254: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	33,  // 255: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	35,  // 256: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	37,  // 257: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	39,  // 258: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	41,  // 259: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	44,  // 260: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	48,  // 261: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	50,  // 262: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	52,  // 263: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 264: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
+	58,  // 265: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	62,  // 266: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	64,  // 267: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	68,  // 268: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	70,  // 269: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	72,  // 270: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	74,  // 271: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	78,  // 272: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	76,  // 273: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	80,  // 274: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	82,  // 275: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	84,  // 276: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	183, // 277: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	181, // 278: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	46,  // 279: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	102, // 280: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	116, // 281: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	121, // 282: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	123, // 283: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	125, // 284: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	127, // 285: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	129, // 286: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	131, // 287: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	135, // 288: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	137, // 289: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	141, // 290: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	147, // 291: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	142, // 292: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	144, // 293: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	149, // 294: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	151, // 295: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	153, // 296: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	155, // 297: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	139, // 298: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	86,  // 299: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	88,  // 300: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	94,  // 301: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	96,  // 302: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	98,  // 303: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	113, // 304: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	110, // 305: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 306: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 307: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 308: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	240, // 309: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	241, // 310: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 311: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 312: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	19,  // 313: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	23,  // 314: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	26,  // 315: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	30,  // 316: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	176, // 317: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	158, // 318: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	167, // 319: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	169, // 320: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	161, // 321: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	164, // 322: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	172, // 323: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	174, // 324: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	34,  // 325: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	36,  // 326: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	38,  // 327: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	40,  // 328: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	42,  // 329: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	45,  // 330: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	49,  // 331: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	51,  // 332: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	57,  // 333: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 334: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
+	59,  // 335: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	63,  // 336: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	65,  // 337: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	69,  // 338: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	71,  // 339: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	73,  // 340: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	75,  // 341: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	79,  // 342: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	77,  // 343: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	81,  // 344: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	83,  // 345: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	85,  // 346: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	184, // 347: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	182, // 348: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	47,  // 349: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	103, // 350: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	117, // 351: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	122, // 352: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	124, // 353: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	126, // 354: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	128, // 355: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	130, // 356: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	132, // 357: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	136, // 358: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	138, // 359: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	146, // 360: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	148, // 361: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	143, // 362: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	145, // 363: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	150, // 364: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	152, // 365: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	154, // 366: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	156, // 367: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	140, // 368: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	87,  // 369: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	89,  // 370: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	95,  // 371: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	97,  // 372: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	99,  // 373: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	115, // 374: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	111, // 375: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 376: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 377: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 378: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	242, // 379: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	243, // 380: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	311, // [311:381] is the sub-list for method output_type
+	241, // [241:311] is the sub-list for method input_type
+	241, // [241:241] is the sub-list for extension type_name
+	241, // [241:241] is the sub-list for extension extendee
+	0,   // [0:241] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -17371,14 +17588,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[175].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[177].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   195,
+			NumMessages:   198,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -24,6 +27,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// noPeriodicRefresh makes a watch send a response only after a change.
+	noPeriodicRefresh = 0
+	// maxLabelWait is how long a single response about a rollout waits for the labels of its images.
+	maxLabelWait = 2 * time.Second
 )
 
 // RolloutHandlers implement the methods that list plans, and that start, list and steer rollouts.
@@ -81,25 +91,93 @@ func (s *RolloutHandlers) serveRegionalRollouts(
 func (s *RolloutHandlers) serveStoredRollouts(
 	ctx context.Context, req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
 ) error {
-	const noPeriodicRefresh = 0
-	return s.Router.Repeat(ctx, req.GetWatch(), noPeriodicRefresh, func() error {
+	describer := s.Planner.NewDescriber()
+	send := func() error {
 		if req.GetId() == "" {
-			return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
+			return s.sendList(req, stream, describer)
 		}
-		return s.sendRollout(ctx, req, stream)
+		return s.sendRollout(ctx, req, stream, describer)
+	}
+
+	if !req.GetVersions() || req.GetId() == "" {
+		return s.Router.Repeat(ctx, req.GetWatch(), noPeriodicRefresh, send)
+	}
+
+	// The versions of one rollout include the labels of its images, which are in the registry.
+	r, err := s.findRollout(req.GetId())
+	if err != nil {
+		return err
+	}
+	if req.GetWatch() {
+		return s.watchWithLabels(ctx, r, send)
+	}
+	s.Planner.ReadLabels(ctx, r, maxLabelWait)
+	return send()
+}
+
+// watchWithLabels calls send now and after each change, until ctx ends. It reads the labels of a rollout's images in
+// the background, so that a slow registry does not hold up the watch.
+func (s *RolloutHandlers) watchWithLabels(ctx context.Context, r *catalogv1.Rollout, send func() error) error {
+	var sending wait.Lock
+	sendInTurn := func() error {
+		sending.Hold()
+		defer sending.Unlock()
+		return send()
+	}
+
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	readCtx, stopReading := context.WithCancel(ctx)
+	defer stopReading()
+	reading.Go(func() {
+		s.Planner.FollowLabels(readCtx, r, func() {
+			if readCtx.Err() == nil {
+				_ = sendInTurn() // The watch meets the same error, and ends with it.
+			}
+		})
 	})
+
+	return s.Router.Repeat(ctx, true /* watch */, noPeriodicRefresh, sendInTurn)
+}
+
+// sendList sends the current list of rollouts.
+func (s *RolloutHandlers) sendList(
+	req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse], describer *promotion.Describer,
+) error {
+	snap := s.Node.Catalog()
+	var versions map[string]*adminv1.RolloutVersions
+	if req.GetVersions() {
+		versions = describer.List(snap)
+	}
+
+	return rollout.List(snap, req, s.Env.Now(), s.Logger, func(resp *adminv1.RolloutsResponse) error {
+		// If the list has several parts, the first one has all rollouts that are not archived.
+		resp.Versions = versions
+		versions = nil
+		return stream.Send(resp)
+	})
+}
+
+// findRollout returns the rollout with an ID, even if it is archived. Errors are gRPC statuses.
+func (s *RolloutHandlers) findRollout(id string) (*catalogv1.Rollout, error) {
+	r, err := s.Node.Catalog().FindRollout(id)
+	if err != nil {
+		return nil, status.Error(codes.Internal, wording.Error(err))
+	}
+	if r == nil {
+		return nil, rolloutNotFound(id)
+	}
+	return r, nil
 }
 
 // sendRollout sends the current details of the rollout whose ID is in the request.
 func (s *RolloutHandlers) sendRollout(
 	ctx context.Context, req *adminv1.RolloutsRequest, stream grpc.ServerStreamingServer[adminv1.RolloutsResponse],
+	describer *promotion.Describer,
 ) error {
-	r, err := s.Node.Catalog().FindRollout(req.GetId())
+	r, err := s.findRollout(req.GetId())
 	if err != nil {
-		return status.Error(codes.Internal, wording.Error(err))
-	}
-	if r == nil {
-		return rolloutNotFound(req.GetId())
+		return err
 	}
 
 	// WithKept adds the images that some groups still serve after a rollback.
@@ -107,14 +185,18 @@ func (s *RolloutHandlers) sendRollout(
 
 	// Shared lists the refs that other rollouts also need. HalfWay lists the earlier rollouts that a rollback
 	// would leave half done.
-	return stream.Send(&adminv1.RolloutsResponse{
+	resp := &adminv1.RolloutsResponse{
 		AsOf:        timestamppb.New(s.Env.Now()),
 		Rollouts:    []*catalogv1.Rollout{r},
 		Sites:       s.Overview.RolloutSites(ctx, req.GetWatch(), r),
 		Shared:      s.Node.Catalog().Shared(r),
 		WithoutWave: s.Overview.GroupsWithoutWave(r),
 		HalfWay:     s.Node.Catalog().HalfWay(r),
-	})
+	}
+	if req.GetVersions() {
+		resp.Versions = map[string]*adminv1.RolloutVersions{r.GetId(): describer.One(s.Node.Catalog(), r)}
+	}
+	return stream.Send(resp)
 }
 
 func rolloutNotFound(id string) error {

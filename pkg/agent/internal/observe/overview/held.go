@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
@@ -27,6 +28,9 @@ type HeldTags struct {
 	promotedAs map[string]catalog.Ref
 	// inHistoryOf maps the digest of an image to a promoted tag that pointed to that image earlier.
 	inHistoryOf map[string]catalog.Ref
+	// rolledBack is true for the digest of an image whose last rollout was rolled back, or refused by a gate. It does not
+	// cover the archive, which is too slow to read for a whole list of images.
+	rolledBack map[string]bool
 	// lastPromotion is the newest promotion from the repository, not counting pins. It is nil if there is
 	// none.
 	lastPromotion *catalogv1.RolloutItem
@@ -58,6 +62,31 @@ func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev
 		}
 		return x.explainAwaitedPromotion(trouble, catalog.RefOf(raw), newestReleaseDigest(raw))
 	}
+}
+
+// staging returns what has become of a record's staged push, such as states.StagingStaged. It returns "" unless the
+// newest image of the record is such a push.
+func (x *HeldTags) staging(raw *catalogv1.Record) string {
+	if len(raw.GetReleases()) == 0 {
+		return ""
+	}
+	push := newestRelease(raw)
+	isStagedPush := push.GetTarget() != nil && push.GetRollout() == ""
+	if !isStagedPush {
+		return ""
+	}
+
+	if x.repository != raw.GetRepository() {
+		x.loadRepository(raw.GetRepository())
+	}
+	digest := push.GetTarget().GetDigest()
+	switch {
+	case x.rolledBack[digest]:
+		return states.StagingRolledBack
+	case x.describeOtherTag(catalog.RefOf(raw), digest) != nil:
+		return states.StagingPromoted
+	}
+	return states.StagingStaged
 }
 
 // explainAwaitedPromotion improves the explanation that a ref waits for the promotion of the image with the given
@@ -126,6 +155,7 @@ func (x *HeldTags) loadRepository(repository string) {
 	x.repository = repository
 	x.promotedAs = map[string]catalog.Ref{}
 	x.inHistoryOf = map[string]catalog.Ref{}
+	x.rolledBack = map[string]bool{}
 	x.lastPromotion = nil
 
 	snap := x.overview.Node.Catalog()
@@ -143,6 +173,7 @@ func (x *HeldTags) loadRollouts(snap *catalog.Snapshot) {
 			}
 			promoted := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
 			x.promotedAs[item.GetTarget().GetDigest()] = promoted
+			x.rolledBack[item.GetTarget().GetDigest()] = catalog.UndoneOf(r) != nil || catalog.RefusedBy(r) != nil
 			if isPin := catalog.PinnedDigest(item.GetTag()) != ""; !isPin {
 				x.lastPromotion = item
 			}

@@ -236,15 +236,20 @@ func (o *Overview) sendImages(
 ) error {
 	counted := slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) })
 	counts := o.countSites(viewable, counted)
+	heldTags := o.HeldTags()
 
 	for _, raw := range batch {
 		image := o.describeImage(raw, viewable)
 		ref := catalog.RefOf(raw)
 		image.Version = versions.Of(ref, image.Digest)
 		image.HeldVersion = versions.Of(ref, image.Held)
+		image.Staging = heldTags.staging(raw)
+		image.FollowsVersions = followsVersions(raw, image)
 		image.Size = size(o.Desired.Project(raw))
 		if !image.Deleted && !image.Expired {
 			image.Delivered = counts[raw].delivered
+			image.Ready = counts[raw].ready
+			image.Failed = counts[raw].failed
 			image.Sites = counts[raw].sites
 		}
 		if err := send(image); err != nil {
@@ -287,9 +292,21 @@ func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region)
 	return image
 }
 
-// siteCount contains the number of sites at which a ref is delivered, and the number of sites that should have
-// it.
-type siteCount struct{ delivered, sites uint32 }
+// followsVersions reports whether rollouts move the tag of a record from one version to the next. That is not the case
+// for a numbered tag such as 2.5.0 that was promoted under its own name. image must have its versions.
+func followsVersions(raw *catalogv1.Record, image *adminv1.ImagesResponse) bool {
+	isPromoted := desired.ChangedBy(raw) != "" || slices.ContainsFunc(raw.GetReleases(), isPromotion)
+	if !isPromoted || !catalog.IsRelease(raw.GetTag()) {
+		return false
+	}
+
+	hasBetterVersion := image.GetVersion() != "" || image.GetHeldVersion() != ""
+	return precision(raw.GetTag()) == 0 || hasBetterVersion
+}
+
+// siteCount counts the sites that should have a ref. Of those, it also counts the sites at which the ref is
+// delivered, at which its content is ready, and at which it fails.
+type siteCount struct{ sites, delivered, ready, failed uint32 }
 
 // countSites returns the siteCount of each record, for the sites in viewable that have a registry.
 func (o *Overview) countSites(viewable *region.Region, records []*catalogv1.Record) map[*catalogv1.Record]siteCount {
@@ -322,6 +339,12 @@ func (o *Overview) countSites(viewable *region.Region, records []*catalogv1.Reco
 			c.sites++
 			if state == states.Delivered {
 				c.delivered++
+			}
+			if state.HasContent() {
+				c.ready++
+			}
+			if state == states.Failed {
+				c.failed++
 			}
 		}
 		out[rec] = c

@@ -15,14 +15,16 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 const (
 	// maxConfigSize is the size of the largest image config that is read for its labels, in bytes.
 	maxConfigSize = 1 << 20
-	// maxLabelLength is the length in bytes to which a label is cut for display.
-	maxLabelLength = 64
+	// maxLabelLength is the number of characters to which a label is cut for display, and maxSourceLength is that for
+	// the address of the source.
+	maxLabelLength  = 64
+	maxSourceLength = 200
 	// minBuildYear is the earliest year that counts as a real build time. Reproducible builds have a fixed
 	// time instead, which is often the Unix epoch.
 	minBuildYear = 2001
@@ -32,6 +34,7 @@ const (
 const (
 	labelVersion  = "org.opencontainers.image.version"
 	labelRevision = "org.opencontainers.image.revision"
+	labelSource   = "org.opencontainers.image.source"
 	labelCreated  = "org.opencontainers.image.created"
 )
 
@@ -51,9 +54,9 @@ type imageConfig struct {
 	Config  struct{ Labels map[string]string }
 }
 
-// readImageVersion reads the version, the source revision and the build time of an image, for display. The
-// fields that it can't read stay empty.
-func (pl *Planner) readImageVersion(ctx context.Context, repository, digest string) *adminv1.ImageVersion {
+// readLabels reads the version, the source, its revision and the build time of an image, for display. The fields
+// that it can't read stay empty, and isComplete is false then.
+func (pl *Planner) readLabels(ctx context.Context, repository, digest string) (_ *adminv1.ImageVersion, isComplete bool) {
 	version := &adminv1.ImageVersion{Digest: digest}
 
 	m, ok := pl.readParsedManifest(ctx, repository, digest)
@@ -62,17 +65,17 @@ func (pl *Planner) readImageVersion(ctx context.Context, repository, digest stri
 		m, ok = pl.readParsedManifest(ctx, repository, m.representativeImage())
 	}
 	if !ok {
-		return version
+		return version, false
 	}
 
 	applyLabels(version, "" /* created */, m.Annotations)
-	if m.isIndex() {
-		return version // an index inside an index is not followed
+	if m.isIndex() || m.Config.Digest == "" {
+		return version, true // an index inside an index is not followed
 	}
-	if c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest); ok {
-		applyLabels(version, c.Created, c.Config.Labels)
-	}
-	return version
+
+	c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest)
+	applyLabels(version, c.Created, c.Config.Labels)
+	return version, ok
 }
 
 // readParsedManifest reads and parses a manifest. ok is false if that fails.
@@ -121,9 +124,9 @@ func platformRank(os, architecture string) int {
 }
 
 // readImageConfig reads the config blob with the given digest from this site's registry. ok is false if that
-// fails.
+// fails. An artifact may have any content there, so a blob that can't be parsed counts as an empty config.
 func (pl *Planner) readImageConfig(ctx context.Context, repository, digest string) (c imageConfig, ok bool) {
-	if pl.Registry == nil || digest == "" {
+	if pl.Registry == nil {
 		return c, false
 	}
 
@@ -138,20 +141,22 @@ func (pl *Planner) readImageConfig(ctx context.Context, repository, digest strin
 	if err != nil {
 		return c, false
 	}
-	err = json.Unmarshal(data, &c)
-	return c, err == nil
+	if err := json.Unmarshal(data, &c); err != nil {
+		return imageConfig{}, true
+	}
+	return c, true
 }
 
-// applyLabels copies the version, the revision and the build time from labels or annotations to v. created is
-// the build time in the image's config, and may be empty. New values replace earlier ones, since the labels of
-// an image are more precise than the annotations of its index.
+// applyLabels copies the version, the source, its revision and the build time from labels or annotations to v.
+// created is the build time in the image's config, and may be empty. New values replace earlier ones, since the
+// labels of an image are more precise than the annotations of its index.
 func applyLabels(v *adminv1.ImageVersion, created string, labels map[string]string) {
-	shorten := func(s string) string {
-		s = strings.ToValidUTF8(wording.OneLine(s), "")
-		return strings.ToValidUTF8(s[:min(len(s), maxLabelLength)], "") // the cut may split a character
-	}
-	v.Version = cmp.Or(shorten(labels[labelVersion]), v.GetVersion())
-	v.Revision = cmp.Or(shorten(labels[labelRevision]), v.GetRevision())
+	version := phrase.PrintableLine(labels[labelVersion], maxLabelLength)
+	revision := phrase.PrintableLine(labels[labelRevision], maxLabelLength)
+	source := phrase.PrintableLine(withoutLogin(labels[labelSource]), maxSourceLength)
+	v.Version = cmp.Or(version, v.GetVersion())
+	v.Revision = cmp.Or(revision, v.GetRevision())
+	v.Source = cmp.Or(source, v.GetSource())
 
 	for _, text := range []string{created, labels[labelCreated]} {
 		if at, err := time.Parse(time.RFC3339, text); err == nil && at.Year() >= minBuildYear {
@@ -160,6 +165,13 @@ func applyLabels(v *adminv1.ImageVersion, created string, labels map[string]stri
 		}
 	}
 }
+
+// urlLogin matches the beginning of a URL up to the end of its login. Its first group is the scheme.
+var urlLogin = regexp.MustCompile(`^(\s*[A-Za-z][A-Za-z0-9+.-]*://)[^/?#]*@`)
+
+// withoutLogin removes the user and the password from a URL. Pipelines often clone with a token in the URL, and copy
+// that URL to the label. People who may view a rollout need not have the right to pull its image and read that.
+func withoutLogin(source string) string { return urlLogin.ReplaceAllString(source, "$1") }
 
 // versionPattern matches a version such as v2.4.0-rc.1+build5. Its first group has the numbers, and its second
 // group has the suffix, such as "-rc.1".

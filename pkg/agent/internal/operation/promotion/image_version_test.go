@@ -1,8 +1,11 @@
 package promotion
 
 import (
+	"strings"
 	"testing"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -55,6 +58,35 @@ func TestGoesBack(t *testing.T) {
 		to := &adminv1.ImageVersion{Digest: "a", Version: "2.4.1", Created: day(tc.built)}
 		if got := isDowngrade(to, &adminv1.VersionChange_Now{Image: shown, Tag: tc.tag}); got != tc.want {
 			t.Errorf("built on day %d, %q is shown: %v", tc.built, tc.tag, got)
+		}
+	}
+}
+
+// FuzzApplyLabels: whatever the labels say, the result is one short line that can be printed.
+func FuzzApplyLabels(f *testing.F) {
+	f.Add("a\x1b[2J\nb\u202e\xff")
+	f.Add(strings.Repeat("深", 1000))
+	f.Fuzz(func(t *testing.T, label string) {
+		v := &adminv1.ImageVersion{}
+		applyLabels(v, "" /* created */, map[string]string{labelVersion: label, labelRevision: label, labelSource: label})
+
+		for text, limit := range map[*string]int{&v.Version: maxLabelLength, &v.Revision: maxLabelLength, &v.Source: maxSourceLength} {
+			isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) }
+			if !utf8.ValidString(*text) || utf8.RuneCountInString(*text) > limit || strings.ContainsFunc(*text, isUnprintable) {
+				t.Errorf("%q becomes %q", label, *text)
+			}
+		}
+	})
+}
+
+func TestWithoutLogin(t *testing.T) {
+	for source, want := range map[string]string{
+		"https://ci:to@ken@git.example.com/web.git": "https://git.example.com/web.git",
+		"https://git.example.com/@shop/web":         "https://git.example.com/@shop/web",
+		"git@git.example.com:shop/web.git":          "git@git.example.com:shop/web.git",
+	} {
+		if got := withoutLogin(source); got != want {
+			t.Errorf("%s becomes %s, want %s", source, got, want)
 		}
 	}
 }

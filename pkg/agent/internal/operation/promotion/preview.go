@@ -62,8 +62,10 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	items := slices.Concat(r.GetItems(), r.GetUnchanged())
 	changes := pl.readVersions(ctx, r, items)
 
-	tags := sourceTags(pl.Node.Catalog())
+	snap := pl.Node.Catalog()
+	tags := sourceTags(snap)
 	for i, change := range changes {
+		change.Verdict = verdictOf(snap, items[i])
 		useTagsAsVersions(change, items[i], tags)
 		for _, current := range change.GetNow() {
 			current.Backwards = isDowngrade(change.GetTo(), current)
@@ -87,8 +89,7 @@ func (pl *Planner) readVersions(
 		change := pl.currentImages(r, item)
 		changes[i] = change
 		g.Go(func() error {
-			repository := cmp.Or(item.GetSourceRepository(), item.GetRepository())
-			change.To = pl.readImageVersion(ctx, repository, item.GetTarget().GetDigest())
+			change.To = pl.readImageVersion(ctx, sourceRepository(item), item.GetTarget().GetDigest())
 			return nil
 		})
 		for _, current := range change.GetNow() {
@@ -102,6 +103,11 @@ func (pl *Planner) readVersions(
 	}
 	_ = g.Wait() // labels that can't be read are left out
 	return changes
+}
+
+// sourceRepository returns the repository in which headquarters has the image of an item.
+func sourceRepository(item *catalogv1.RolloutItem) string {
+	return cmp.Or(item.GetSourceRepository(), item.GetRepository())
 }
 
 // useTagsAsVersions gives each image of a change that has no version label a substitute: the tag from which it

@@ -33,6 +33,7 @@ import (
 //   - FindReleased, FindRunning and SplitUnchanged recognize what has been done already.
 //   - CheckUnderWay, CheckReporters and ReportSuperseded refuse the request or warn of its effects.
 //   - Preview completes the response to a dry run.
+//   - NewDescriber describes the images of rollouts that have started.
 type Planner struct {
 	Config    *config.Config
 	Env       *env.Env
@@ -47,6 +48,7 @@ type Planner struct {
 	Doctor    *diagnose.Doctor
 	Overview  *overview.Overview
 	Explainer *causes.Explainer
+	Labels    *LabelCache
 
 	// Look asks a site of headquarters what its registry serves under a ref, on behalf of a user.
 	Look func(ctx context.Context, site string, ref catalog.Ref, user string) (*adminv1.PublishResponse, error)

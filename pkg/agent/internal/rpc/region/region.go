@@ -106,6 +106,7 @@ func (r *Region) Limit(answer proto.Message) proto.Message {
 		msg.Absent = r.keepOnRoute(msg.Absent)
 	case *adminv1.RolloutsResponse:
 		msg.Rollouts = r.limitRollouts(msg.Rollouts)
+		msg.Versions = limitVersions(msg.Versions, msg.Rollouts)
 		msg.Regional = r.limitRegional(msg.Regional)
 		msg.Sites = keepInRegion(r, msg.Sites)
 		msg.WithoutWave = r.keepPaths(msg.WithoutWave)
