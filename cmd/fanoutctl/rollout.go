@@ -129,9 +129,12 @@ func streamRollouts(
 // rolloutDocument converts the rollout with the given ID for the output. It returns an error if the response
 // does not have that rollout.
 func rolloutDocument(resp *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
-	for _, rollout := range resp.GetRollouts() {
+	for i, rollout := range resp.GetRollouts() {
 		if rollout.GetId() == id {
-			doc := view.RolloutOf(rollout, resp.GetSites(), view.RolloutsOf(resp).AsOf)
+			list := view.RolloutsOf(resp)
+			doc := view.RolloutOf(rollout, resp.GetSites(), list.AsOf)
+			doc.Versions = list.Rollouts[i].Versions
+			doc.PreviousRelease = list.Rollouts[i].PreviousRelease
 			doc.SharedWith = resp.GetShared()
 			doc.WithoutWave = resp.GetWithoutWave()
 			doc.HalfWay = resp.GetHalfWay()
@@ -163,7 +166,7 @@ The JSON and YAML output also has every group, the history (steps), and the deli
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false /* withGroups */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withRollout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
-				r, err := getRollouts(ctx, c, id)
+				r, err := client.ReceiveOne(ctx, c.Rollouts, &adminv1.RolloutsRequest{Id: id, Versions: true})
 				if err != nil {
 					return err
 				}

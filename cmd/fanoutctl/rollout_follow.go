@@ -112,7 +112,7 @@ func (w *rolloutWatcher) showUntilEnd(ctx context.Context, c *client.Client, id 
 
 	err := w.app.retryOnDisconnect(ctx, c, &responded, w.noteDisconnect, func(ctx context.Context) error {
 		const noTimeout = 0 // A rollout may not change for a long time.
-		req := &adminv1.RolloutsRequest{Id: id, Watch: true}
+		req := &adminv1.RolloutsRequest{Id: id, Watch: true, Versions: w.mode == watchAll}
 		if err := client.ReceiveEach(ctx, noTimeout, c.Rollouts, req, onResponse); err != nil {
 			return err
 		}

@@ -84,6 +84,17 @@ type Image struct {
 	// another tag of the same image, and is absent if there is no such tag.
 	Version     string `json:"version,omitempty"`
 	HeldVersion string `json:"heldVersion,omitempty"`
+
+	// Staging is set for a staged push whose own tag was not promoted. It is "staged" if the image waits for a
+	// promotion, "promoted" if it was promoted as another tag, and "rolled-back" if its rollout was rolled back or
+	// refused by a gate.
+	Staging string `json:"staging,omitempty"`
+	// FollowsVersions means that rollouts move this tag from one version to the next, as they do with a tag "live".
+	FollowsVersions bool `json:"followsVersions,omitempty"`
+	// Ready is the number of sites that have the content, with or without the tag. Failed is the number of sites at
+	// which the delivery fails.
+	Ready  uint32 `json:"ready,omitempty"`
+	Failed uint32 `json:"failed,omitempty"`
 }
 
 // Event is one line of `events`.
@@ -261,6 +272,11 @@ func ImageOf(resp *adminv1.ImagesResponse) Image {
 		PinnedUntil: timeOrNil(resp.GetPinnedUntil()),
 		Version:     resp.GetVersion(),
 		HeldVersion: resp.GetHeldVersion(),
+
+		Staging:         resp.GetStaging(),
+		FollowsVersions: resp.GetFollowsVersions(),
+		Ready:           resp.GetReady(),
+		Failed:          resp.GetFailed(),
 	}
 
 	if resp.GetSites() > 0 {

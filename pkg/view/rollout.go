@@ -57,6 +57,11 @@ type RolloutSummary struct {
 	Release *Release `json:"release,omitempty"`
 	// Unchanged are the refs that were promoted together with Refs, but that all groups already served.
 	Unchanged []RolloutRef `json:"unchanged,omitempty"`
+	// Versions describes which images Refs had before the rollout, and which they get. In a list, it covers at most
+	// the first ref. PreviousRelease is the version of the release file that Release replaces. Both are set only by
+	// RolloutsOf, and only if the request has asked for versions.
+	Versions        []VersionChange `json:"versions,omitempty"`
+	PreviousRelease string          `json:"previousRelease,omitempty"`
 
 	// Awaited has the groups that can't get the release now. The wave still waits for these groups, because no
 	// group has tested the release yet. It also has the groups of earlier waves that must become healthy again.
@@ -162,7 +167,11 @@ type RolloutStep struct {
 func RolloutsOf(resp *adminv1.RolloutsResponse) Rollouts {
 	doc := Rollouts{SchemaVersion: SchemaVersion, AsOf: timeOrNil(resp.GetAsOf()), Rollouts: []RolloutSummary{}}
 	for _, x := range resp.GetRollouts() {
-		doc.Rollouts = append(doc.Rollouts, summaryOf(x))
+		versions := resp.GetVersions()[x.GetId()]
+		summary := summaryOf(x)
+		summary.Versions = versionsOf(versions.GetChanges())
+		summary.PreviousRelease = versions.GetPreviousRelease()
+		doc.Rollouts = append(doc.Rollouts, summary)
 	}
 	return doc
 }

@@ -128,9 +128,13 @@ func (r Rollout) headerText(style Style) string {
 		text += wrap("also frozen groups, "+r.PastFreezes.text(), 2, textWidth)
 	}
 	if r.Release != nil {
-		text += "  release " + style.paint(bold, Clean(r.Release.String())) + "\n" + r.releaseNotesText()
+		text += "  release " + style.paint(bold, Clean(r.Release.String()))
+		if r.PreviousRelease != "" {
+			text += ", replaces " + Clean(r.PreviousRelease)
+		}
+		text += "\n" + r.releaseNotesText()
 	}
-	text += refsText(style, r.Refs, r.Unchanged)
+	text += r.refsAndVersionsText(style)
 
 	started := "started " + cmp.Or(timeText(r.Started), "at an unknown time")
 	if r.Actor != "" {
@@ -141,6 +145,20 @@ func (r Rollout) headerText(style Style) string {
 		timeParts = append(timeParts, "ended "+timeText(r.Ended))
 	}
 	return text + joinWrapped(2, ", ", timeParts)
+}
+
+// refsAndVersionsText lists the refs, each with what is known of its images. It leaves the images out if there are
+// many refs, since the table of waves would no longer fit on the screen.
+func (r Rollout) refsAndVersionsText(style Style) string {
+	if len(r.Versions) != len(r.Refs) || len(r.Refs) > fewRefs {
+		return refsText(style, r.Refs, r.Unchanged)
+	}
+
+	text := ""
+	for i, change := range r.Versions {
+		text += refsText(style, r.Refs[i:i+1], nil /* unchanged */) + change.factsText()
+	}
+	return text + refsText(style, nil /* refs */, r.Unchanged)
 }
 
 // releaseNotesText returns the first lines of the release notes.

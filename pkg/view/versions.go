@@ -61,6 +61,34 @@ type VersionChange struct {
 	To ImageVersion `json:"to"`
 	// Now describes the images that the waves serve before the rollout, in the order of the waves.
 	Now []VersionNow `json:"now"`
+	// Verdict is what the verifiers have decided about To. It is nil if the agent does not say.
+	Verdict *verdict `json:"verdict,omitempty"`
+}
+
+// verdict is what the verifiers that a policy requires have decided about an image.
+type verdict struct {
+	// Result is "admitted", "overridden" (by an admin), "missing" or "not-required".
+	Result string `json:"result"`
+	// Verifiers are the required verifiers. If the result is "missing", they are those without a verdict.
+	Verifiers []string `json:"verifiers,omitempty"`
+}
+
+// text describes the verdict. It returns "" if v is nil, or if no verifier is required.
+func (v *verdict) text() string {
+	if v == nil {
+		return ""
+	}
+
+	verifiers := strings.Join(v.Verifiers, ", ")
+	switch v.Result {
+	case states.VerdictAdmitted:
+		return "admitted by " + verifiers
+	case states.VerdictOverridden:
+		return "admitted by an admin, in place of " + verifiers
+	case states.VerdictMissing:
+		return "not admitted by " + verifiers
+	}
+	return ""
 }
 
 // VersionNow describes the image that some waves currently serve for a ref.
@@ -82,6 +110,8 @@ type ImageVersion struct {
 	Version string `json:"version"`
 	// Revision is the value of the image's label org.opencontainers.image.revision.
 	Revision string `json:"revision"`
+	// Source is the value of the image's label org.opencontainers.image.source. It can be any text.
+	Source string `json:"source,omitempty"`
 	// Created is when the image was built. It is nil if that is not known.
 	Created *time.Time `json:"created,omitempty"`
 }
@@ -93,12 +123,16 @@ func versionsOf(list []*adminv1.VersionChange) (out []VersionChange) {
 			Digest:   v.GetDigest(),
 			Version:  v.GetVersion(),
 			Revision: v.GetRevision(),
+			Source:   v.GetSource(),
 			Created:  timeOrNil(v.GetCreated()),
 		}
 	}
 
 	for _, c := range list {
 		change := VersionChange{Ref: c.GetRef(), To: imageOf(c.GetTo()), Now: []VersionNow{}}
+		if v := c.GetVerdict(); v != nil {
+			change.Verdict = &verdict{Result: v.GetResult(), Verifiers: v.GetVerifiers()}
+		}
 		for _, n := range c.GetNow() {
 			change.Now = append(change.Now, VersionNow{
 				Waves:     n.GetWaves(),

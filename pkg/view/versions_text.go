@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 const (
@@ -133,6 +135,31 @@ func (n VersionNow) texts(promoted ImageVersion) (beforeText, afterText string) 
 		return "tag " + beforeText, afterText
 	}
 	return "tag " + n.Tag + ", " + beforeText, afterText
+}
+
+// factsText returns the lines below a ref of a rollout: the versions that its image replaces, the commit and the
+// source of that image, and the verdict about it. It returns "" if none of these is known.
+func (c VersionChange) factsText() string {
+	const indent = 4
+
+	var replaced []string
+	for _, before := range c.Now {
+		if before.Image.Digest != "" && !before.Same(c.To) {
+			replaced = append(replaced, cmp.Or(before.Image.Version, digests.Short(before.Image.Digest)))
+		}
+	}
+
+	text := ""
+	if len(replaced) > 0 {
+		text += wrap("replaces "+shortList(replaced, maxNamesInNote), indent, textWidth)
+	}
+	if c.To.Revision != "" {
+		text += wrap("commit "+c.To.Revision, indent, textWidth)
+	}
+	if c.To.Source != "" {
+		text += wrap("source "+c.To.Source, indent, textWidth)
+	}
+	return text + wrap(c.Verdict.text(), indent, textWidth)
 }
 
 // foldVersions divides refs into sets that change in the same way: between the same versions, and in the same
