@@ -80,10 +80,11 @@ func isResumable(req any) bool {
 }
 
 // withRolloutID returns a copy of a StartRolloutRequest with a random rollout ID, which makes the request
-// repeatable. It returns dry runs and other requests unchanged.
+// repeatable. It returns dry runs and other requests unchanged, and also a request whose caller has chosen an ID in
+// order to repeat it.
 func withRolloutID(req any) any {
 	start, ok := req.(*adminv1.StartRolloutRequest)
-	if !ok || start.GetDryRun() {
+	if !ok || start.GetDryRun() || start.GetRolloutId() != "" {
 		return req
 	}
 	start = proto.CloneOf(start)
