@@ -100,6 +100,9 @@ func TestReaders(t *testing.T) {
 		{"an approver rolls back", carol, "POST", steer + "rollback", 403, "this needs the role publisher"},
 		{"a viewer's buttons", eve, "GET", steer + "actions", 200, `"actions":[]`},
 		{"a viewer approves", eve, "POST", steer + "approve", 403, "this needs the role approver"},
+		{"a viewer lists the plans", eve, "GET", "/api/v1/plans", 200, `"names":[]`},
+		{"a viewer of another group lists the plans", dan, "GET", "/api/v1/plans", 403, "role viewer"},
+		{"an approver asks for a preview", carol, "POST", "/api/v1/actions/preview?ref=a:1", 403, "role publisher"},
 		{"a viewer of another group reads", dan, "GET", "/api/v1/tree", 403, "in group hq: this needs the role viewer"},
 		{"a viewer of another group asks why", dan, "GET", "/api/v1/why?ref=a:1&site=hq-a", 403, "role viewer"},
 		{"a viewer of another group lists images", dan, "GET", "/api/v1/images", 403, "role viewer"},
@@ -115,7 +118,7 @@ func TestReaders(t *testing.T) {
 		t.Errorf("another site logged her out: %d", code)
 	}
 	logged, err := s.Calls.Calls(time.Time{}, func(c calls.Call) bool { return c.User != "local" })
-	if err != nil || len(logged) != 3 {
+	if err != nil || len(logged) != 4 {
 		t.Fatalf("the log of calls has %+v, %v", logged, err)
 	}
 	if c := logged[0]; c.User != "oidc:carol@example.com" || c.Action != "SteerRollout approve" || c.Result != calls.Failed || !strings.HasPrefix(c.From, "127.") {

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // errLimitReached stops a stream of responses once the requested number of entries has arrived. It is not
@@ -29,6 +31,8 @@ type Trouble struct {
 	Code string `json:"code"`
 	// Message describes the error.
 	Message string `json:"message"`
+	// ExactCause identifies the error, such as "verifier-runs". It is empty if the agent names no cause.
+	ExactCause string `json:"exactCause,omitempty"`
 	// Sentences contains Message in a form that can be translated.
 	Sentences view.Sentences `json:"sentences,omitzero"`
 }
@@ -42,10 +46,13 @@ func errorDocument(err error) Trouble {
 
 	doc := Trouble{Code: st.Code().String(), Message: view.Clean(st.Message())}
 
-	// An agent may attach the message in a form that can be translated.
+	// An agent may attach the message in a form that can be translated, and its cause.
 	for _, detail := range st.Details() {
-		if s, ok := detail.(*sentence.Sentence); ok {
-			doc.Sentences.Message = view.SentenceOf(doc.Message, s)
+		switch detail := detail.(type) {
+		case *sentence.Sentence:
+			doc.Sentences.Message = view.SentenceOf(doc.Message, detail)
+		case *treev1.Trouble:
+			doc.ExactCause = cmp.Or(detail.GetExactCause(), detail.GetCause())
 		}
 	}
 	return doc
@@ -58,7 +65,7 @@ func httpStatus(c codes.Code) int {
 		return http.StatusNotFound
 	case codes.InvalidArgument:
 		return http.StatusBadRequest
-	case codes.FailedPrecondition:
+	case codes.FailedPrecondition, codes.AlreadyExists:
 		return http.StatusConflict
 	case codes.Unavailable, codes.ResourceExhausted:
 		return http.StatusServiceUnavailable
@@ -171,7 +178,7 @@ func listRollouts(r *http.Request, f Fabric) (any, error) {
 }
 
 func getRollout(r *http.Request, f Fabric) (any, error) {
-	req := &adminv1.RolloutsRequest{Id: r.PathValue("id")}
+	req := &adminv1.RolloutsRequest{Id: r.PathValue("id"), Versions: true}
 	resp, err := lastResponse(r.Context(), f.Rollouts, req)
 	if err != nil {
 		return nil, err
@@ -262,7 +269,10 @@ func rolloutOf(r *adminv1.RolloutsResponse) view.Rollout {
 		return view.Rollout{}
 	}
 
-	doc := view.RolloutOf(r.GetRollouts()[0], r.GetSites(), view.RolloutsOf(r).AsOf)
+	list := view.RolloutsOf(r)
+	doc := view.RolloutOf(r.GetRollouts()[0], r.GetSites(), list.AsOf)
+	doc.Versions = list.Rollouts[0].Versions
+	doc.PreviousRelease = list.Rollouts[0].PreviousRelease
 	doc.SharedWith = r.GetShared()
 	doc.WithoutWave = r.GetWithoutWave()
 	doc.HalfWay = r.GetHalfWay()

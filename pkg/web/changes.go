@@ -22,7 +22,8 @@ import (
 )
 
 // Changes makes the calls of AdminService that change something, on behalf of a reader, who is the person that
-// uses the page. The agent checks and logs these calls like all others.
+// uses the page. The agent checks and logs these calls like all others. Make also gets the calls that prepare a
+// promotion: its dry run, and the request for the plans.
 //
 // Each button of the page has a verb and sends a form. changeOf turns the verb and the form into a Change.
 // allowedActions uses the Change to decide whether to display the button, and applyChange makes the call when
@@ -51,14 +52,15 @@ var (
 	rolloutVerbs = []string{
 		catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback,
 	}
-	// allVerbs are the verbs of all buttons. These do not concern a rollout:
+	// allVerbs are the verbs of all buttons. These do not concern an existing rollout:
 	//
+	//   - "promote" starts a rollout. Its dialog first sends the verb "preview", which needs the same role.
 	//   - "settle" resolves a conflict.
 	//   - "allow" lets deletions of tags that wait for approval reach all sites. "restore" brings the tags back.
 	//   - "override" replaces the bandwidth limit of a link for a while, and "end-override" ends that.
 	//   - "freeze" stops all changes of a group's tags for a while, and "thaw" ends that.
 	allVerbs = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, catalog.SteerSkip, catalog.SteerAbort,
-		"settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
+		"promote", "settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
 
 	errNoAction = status.Error(codes.NotFound, "the page has no such action")
 )
@@ -83,6 +85,10 @@ func changeOf(verb string, form url.Values) (Change, error) {
 	reason := form.Get("reason")
 
 	switch verb {
+	case "preview":
+		return previewChange(verb, form)
+	case "promote":
+		return promoteChange(verb, form)
 	case "settle":
 		req := &adminv1.SettleConflictRequest{Ref: form.Get("ref"), Keep: form.Get("keep")}
 		method := adminv1.AdminService_SettleConflict_FullMethodName
@@ -171,13 +177,19 @@ func (s *Server) applyChange(r *http.Request, reader *Reader, change Change) (an
 	}
 
 	// Let the watched documents display the change soon.
-	s.hub.markAllStale()
+	start, isPromotion := change.Request.(*adminv1.StartRolloutRequest)
+	if !start.GetDryRun() {
+		s.hub.markAllStale()
+	}
 
+	if isPromotion {
+		return promotionOf(start, change.Response.(*adminv1.StartRolloutResponse)), nil
+	}
 	return resultOf(change), nil
 }
 
 // resultOf describes the result of a change that was made. Despite its name, RolloutAction is the document for
-// every kind of change. Its field Except counts the refs to which the change does not fully apply.
+// every kind of change except a promotion. Its field Except counts the refs to which the change does not fully apply.
 func resultOf(change Change) RolloutAction {
 	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
 	switch resp := change.Response.(type) {

@@ -81,6 +81,7 @@ func TestPages_Long(t *testing.T) {
 	t.Run("NoPlatform", func(t *testing.T) { noPlatform(t, b) })
 	t.Run("Running", func(t *testing.T) { whatRuns(t, b) })
 	t.Run("Acting", func(t *testing.T) { acting(t, b) })
+	t.Run("Releasing", func(t *testing.T) { releasing(t, b) })
 	t.Run("Province", func(t *testing.T) { inProvince(t, b) })
 	t.Run("History", func(t *testing.T) { historyBars(t, b) })
 	t.Run("Search", func(t *testing.T) { search(t, b) })

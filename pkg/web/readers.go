@@ -103,13 +103,15 @@ func (s *Server) indexFile(r *http.Request) string {
 	return indexLoggedIn
 }
 
-// readerRoutes returns the routes that exist only on a server with logins: the session of the reader, and the
-// actions behind the buttons.
+// readerRoutes returns the routes that exist only on a server with logins: the session of the reader, the
+// actions behind the buttons, and the plans from which a publisher chooses.
 func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, error) {
 	return map[string]func(*http.Request, *Reader) (any, error){
 		"GET /api/v1/session": func(_ *http.Request, reader *Reader) (any, error) {
 			return Session{SchemaVersion: view.SchemaVersion, User: reader.User, TeamsOmitted: reader.TeamsOmitted}, nil
 		},
+
+		"GET /api/v1/plans": listPlans,
 
 		// These two routes cover all buttons. A form names the rollout, the refs or the group.
 		"GET /api/v1/actions": func(r *http.Request, reader *Reader) (any, error) {

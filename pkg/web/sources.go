@@ -77,7 +77,7 @@ func sourceOf(name string, fabric Fabric) source {
 // has the rollouts. Below it, the feed has the single part regionalKey, with what the region knows of them.
 func rolloutListSource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
-		req := &adminv1.RolloutsRequest{Watch: true, Regional: true}
+		req := &adminv1.RolloutsRequest{Watch: true, Regional: true, Versions: true}
 		return fabric.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
 			p := parts{}
 			if len(r.GetRegional()) > 0 {
@@ -95,7 +95,7 @@ func rolloutListSource(fabric Fabric) source {
 // rolloutSource returns the source of the feed "rollout:ID". See rolloutParts for its parts.
 func rolloutSource(fabric Fabric, id string) source {
 	return func(ctx context.Context, f *feed) error {
-		req := &adminv1.RolloutsRequest{Id: id, Watch: true}
+		req := &adminv1.RolloutsRequest{Id: id, Watch: true, Versions: true}
 		return fabric.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
 			return rolloutParts(rolloutOf(r)).storeIn(f)
 		})

@@ -1,9 +1,10 @@
 // The buttons that change something. A user sees only the buttons that their roles allow. Each button opens a dialog
 // that explains the change, asks for confirmation, and then displays the agent's answer.
 
-import { h, swap } from "./dom.js";
+import { glyph, h, swap } from "./dom.js";
 import { ask, change } from "./live.js";
-import { command } from "./parts.js";
+import { command, loading } from "./parts.js";
+import { approvalReview } from "./review.js";
 import { said, textOf } from "./sentences.js";
 import { t, stateName } from "./words.js";
 
@@ -14,12 +15,17 @@ import { t, stateName } from "./words.js";
  * @property {string} [group]
  * @property {string} [ref] One or more refs, separated by spaces.
  * @property {string} [keep]
+ * @property {boolean} [isDestructive] Only the page uses it: in this state, an otherwise safe verb does harm.
  * @property {string} [state] Only the page uses it: an open dialog is withdrawn if the state changes.
  */
 
 const permissionsMaxAgeMs = 30000;
 const durationChoicesInHours = [1, 2, 4, 8, 24, 72];
 const defaultDurationInHours = 2;
+
+// A safe verb is the usual way to continue. A destructive verb ends a rollout or takes images away from the sites.
+const safeVerbs = ["approve", "resume", "restore"];
+const destructiveVerbs = ["reject", "abort", "rollback", "allow"];
 
 /**
  * permissions caches the verbs that the user may use, by the query that asked the agent for them.
@@ -59,7 +65,7 @@ function permissionScope({ rollout, group = "", ref }) {
  * @param {string} verb
  * @param {Subject} subject
  */
-function isAllowed(verb, subject) {
+export function isAllowed(verb, subject) {
   if (!isLoggedIn()) {
     return false;
   }
@@ -81,6 +87,21 @@ function isAllowed(verb, subject) {
 }
 
 /**
+ * buttonOf returns a button that looks safe, destructive or neutral. A destructive one also has a sign, since its
+ * colour is not enough.
+ * @param {string} verb
+ * @param {Subject} subject
+ * @param {object} attributes
+ * @param {string} label
+ */
+function buttonOf(verb, subject, attributes, label) {
+  if (subject.isDestructive || destructiveVerbs.includes(verb)) {
+    return h("button", { ...attributes, class: "act danger" }, glyph("failed", 14), label);
+  }
+  return h("button", { ...attributes, class: safeVerbs.includes(verb) ? "act primary" : "act" }, label);
+}
+
+/**
  * action returns a button, or null if the user may not use it.
  * @param {string} verb
  * @param {Subject} subject
@@ -94,12 +115,11 @@ export function action(verb, subject, question, label = t("act." + verb)) {
 
   const attributes = {
     type: "button",
-    class: "act",
     "data-verb": verb,
     "data-question": question,
     "data-key": JSON.stringify({ verb, ...subject }),
   };
-  return h("button", attributes, label);
+  return buttonOf(verb, subject, attributes, label);
 }
 
 /** hint returns a note on how to get the buttons, or null if the user is logged in. */
@@ -156,6 +176,18 @@ function outcomeText(verb, answer) {
 }
 
 /**
+ * ignoreSecondClick keeps a double click from pressing a button that its first click has brought under the pointer.
+ * @param {MouseEvent} event
+ */
+export function ignoreSecondClick(event) {
+  const isOnButton = /** @type {Element} */ (event.target).closest(".buttons") !== null;
+  if (isOnButton && event.detail > 1) {
+    event.preventDefault();
+    event.stopPropagation();
+  }
+}
+
+/**
  * openDialog asks the question of a button, and makes the change if the user agrees.
  * @param {string} key The button's data-key, which contains its verb and subject as JSON.
  * @param {string} question
@@ -169,12 +201,13 @@ function openDialog(key, question) {
 
   const status = h("p", { role: "status" });
   const inputs = h("div", {}, formFields(verb, subject));
-  const submit = h("button", { class: "act", "data-sure": verb }, t("act." + verb));
+  const submit = buttonOf(verb, subject, { "data-sure": verb }, t("act." + verb));
   const cancel = h("button", { type: "button", "data-cancel": true, autofocus: true, onclick: close }, t("act.cancel"));
   const buttons = h("p", { class: "buttons" }, submit, cancel);
   const form = h("form", {}, h("p", { id: "question" }, question), inputs, status, buttons);
   const dialog = h("dialog", { "aria-labelledby": "question", onclose: () => dialog.remove() }, form);
 
+  dialog.addEventListener("click", ignoreSecondClick, { capture: true });
   form.addEventListener("submit", async (/** @type {Event} */ event) => {
     event.preventDefault();
     pending = undefined;
@@ -192,6 +225,7 @@ function openDialog(key, question) {
     } catch (err) {
       const message = t("act.failed", t("act." + verb), textOf(err, "message"));
       swap(status, h("span", { class: "bad" }, message));
+      status.scrollIntoView({ block: "nearest" });
       submit.disabled = false;
       pending = { key, dialog };
     }
@@ -200,6 +234,30 @@ function openDialog(key, question) {
   document.body.append(dialog);
   dialog.showModal();
   pending = { key, dialog };
+
+  if (verb === "approve") {
+    showReview(subject.rollout, inputs, submit);
+  }
+}
+
+/**
+ * showReview adds to the dialog of an approval what the rollout changes, and what its earlier waves have shown. The
+ * button that approves appears only then. It also appears if the request fails, below the error.
+ * @param {string} id The ID of the rollout.
+ * @param {HTMLElement} inputs
+ * @param {HTMLElement} submit
+ */
+async function showReview(id, inputs, submit) {
+  const review = h("div", { class: "review" }, loading());
+  inputs.prepend(review);
+  submit.hidden = true;
+
+  try {
+    swap(review, approvalReview(await ask("rollouts/" + encodeURIComponent(id))));
+  } catch (err) {
+    swap(review, h("p", { class: "bad" }, textOf(err, "message")));
+  }
+  submit.hidden = false;
 }
 
 /**

@@ -149,6 +149,6 @@ export const change = (path, form) => request("POST", "/api/v1/" + path, new URL
 async function request(method, path, body) {
   const r = await fetch(path, { method, body, headers: { Accept: "application/json", ...(key && { "Fanout-Key": key }) } });
   const doc = await r.json();
-  if (!r.ok) throw Object.assign(new Error(doc.message), { code: doc.code, sentences: doc.sentences });
+  if (!r.ok) throw Object.assign(new Error(doc.message), { code: doc.code, exactCause: doc.exactCause, sentences: doc.sentences });
   return doc;
 }

@@ -7,7 +7,7 @@ import { count, timeOfDay } from "./format.js";
 import { command, groupLink, link, loading, refLink, siteLink, withCommands } from "./parts.js";
 import { problemWords } from "./problems.js";
 import { said } from "./sentences.js";
-import { steer, verbOf } from "./steering.js";
+import { rolloutName, steer, verbOf } from "./steering.js";
 import { t, stateName } from "./words.js";
 
 const namesShown = 4; // in a row
@@ -35,11 +35,14 @@ export function needs(live, concerns = () => true) {
 // pageOf returns the page on which a person decides about a problem, if there is one.
 const pageOf = ({ subject }) => (subject.rollout ? "/rollout/" + subject.rollout : subject.ref && "/conflicts");
 
-function subjectLink({ subject, args }) {
+function subjectLink({ subject, args }, live) {
   if (subject.site) return siteLink(subject);
   if (subject.group) return groupLink(subject.group);
   if (subject.ref) return refLink(subject.ref);
-  return subject.rollout ? link("/rollout/" + subject.rollout, args.title) : t("needs.everybody");
+  if (!subject.rollout) return t("needs.everybody");
+
+  const rollout = live.get("rollouts")?.get(subject.rollout);
+  return link("/rollout/" + subject.rollout, rollout?.versions ? rolloutName(rollout) : args.title);
 }
 
 const names = (list, show) => [list.slice(0, namesShown).map((x) => [h("span", { class: "one" }, show(x)), " "]),
@@ -53,7 +56,7 @@ function row(live, alike) {
   const affected = alike.flatMap((x) => x.affected || []), since = alike.map((x) => x.since).filter(Boolean).sort()[0];
   const rollout = live.get("rollouts")?.get(p.subject.rollout), button = rollout && verbOf[p.state] && steer(verbOf[p.state], rollout);
   return h("li", {}, p.state ? stateWord(p.state, stateName(p.state)) : stateWord(looksLike[p.severity] || p.severity, t(severityWords[p.severity])),
-    h("span", { class: "who" }, names(alike, subjectLink)),
+    h("span", { class: "who" }, names(alike, (x) => subjectLink(x, live))),
     h("span", { class: "why" }, pageOf(p) ? link(pageOf(p), why) : why,
       affected.length > 0 ? h("span", { class: "todo" }, t("needs.affected"), " ", names(affected, groupLink)) : null,
       fix ? h("span", { class: "todo" }, withCommands(t("ref.fix", fix))) : null,

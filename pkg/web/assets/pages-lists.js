@@ -4,7 +4,7 @@ import { h, stateWord, swap, glyph } from "./dom.js";
 import { action, hint } from "./actions.js";
 import { readQuery } from "./address.js";
 import { ask } from "./live.js";
-import { groupsOf } from "./fabric.js";
+import { groupsOf, sitesOf } from "./fabric.js";
 import { short, stamp, timeOfDay } from "./format.js";
 import { reasonName } from "./reasons.js";
 import { repositoryList } from "./repositories.js";
@@ -32,8 +32,16 @@ export function imagesPage(live) {
     asked = want;
     if (!closed) page.update();
   };
-  // The catalog changes only with its revision, which is in the tree feed.
-  const key = () => [groupsOf(live.get("tree")).reduce((n, g) => Math.max(n, g.revision), 0), search.value.trim(), all.checked].join(" ");
+  // The catalog changes only with its revision, which is in the tree feed. The numbers of sites are read again when a site
+  // begins or ceases to fail, and when the deliveries have ended.
+  const key = () => {
+    const groups = groupsOf(live.get("tree"));
+    const sites = sitesOf(groups);
+    const revision = groups.reduce((n, g) => Math.max(n, g.revision), 0);
+    const failingCount = sites.filter((m) => m.state === "degraded").length;
+    const isDelivering = sites.some((m) => m.state === "syncing");
+    return [revision, failingCount, isDelivering, search.value.trim(), all.checked].join(" ");
+  };
   const later = () => { clearTimeout(timer); timer = setTimeout(fetchNow, 150); };
   search.addEventListener("input", later);
   all.addEventListener("change", fetchNow);

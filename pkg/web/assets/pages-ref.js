@@ -10,6 +10,7 @@ import { t, stateName } from "./words.js";
 import { groupLink, image, loading, section, siteLink, table, versionWord } from "./parts.js";
 import { rolloutCard } from "./pages-rollouts.js";
 import { regionalCard, regionalOf } from "./regional.js";
+import { releaseButton } from "./release.js";
 import { runningSection } from "./running.js";
 import { rolloutsOf } from "./steering.js";
 import { reasonCell, unpublishedPush } from "./pages-why.js";
@@ -33,7 +34,7 @@ export function refPage(live, ref, go) {
       way.hidden = !doc;
       if (!doc) return swap(head, h("h1", { class: "mono" }, ref), error ? [h("p", { class: "callout" }, error.code === "NotFound" ? t("ref.none", ref) : said(error.message)), unpublishedOf(live.get("tree"), ref).map(unpublishedPush)] : loading());
       const sites = [...parts].filter(([key]) => key.startsWith("s/")).map(([, x]) => x);
-      swap(head, summary(doc, sites), progress(doc, sites, sitesOf(groupsOf(live.get("tree")))), (doc.unpublished || []).map(unpublishedPush), (doc.notes || []).map((n) => h("p", { class: "callout" }, said(n))));
+      swap(head, summary(doc, sites), releaseRow(doc), progress(doc, sites, sitesOf(groupsOf(live.get("tree")))), (doc.unpublished || []).map(unpublishedPush), (doc.notes || []).map((n) => h("p", { class: "callout" }, said(n))));
       way.firstChild.textContent = t("ref.path");
       diagram.show(steps(groupsOf(live.get("tree")), sites));
       const running = [...parts].filter(([key]) => key.startsWith("r/")).map(([, x]) => x);
@@ -56,6 +57,17 @@ export function summary(doc, sites) {
     h("div", { class: "chips" }, h("span", { class: "big" }, t("ref.delivered", count(done), count(wanted.length))), counts(sites).map(([state, n]) => h("span", { class: "chip" }, stateWord(state, stateName(state)), h("b", {}, count(n)))),
       left > 0 ? h("span", { class: "chip" }, t("left", bytes(left))) : null, saved > 0 ? h("span", { class: "chip" }, t("saved", bytes(saved))) : null),
   ];
+}
+
+// releaseRow returns the button that starts a release from the page of a ref, or null. A tag that shows another tag's
+// version, as "live" does, is the one to move. Any other tag is the version to promote.
+function releaseRow(doc) {
+  if (doc.ref.includes("@")) return null;
+
+  const [repository, tag] = doc.ref.split(":");
+  const followsVersions = Boolean(doc.version || doc.heldVersion);
+  const button = followsVersions ? releaseButton(repository, tag) : releaseButton(repository, "", tag);
+  return button && h("p", { class: "buttons" }, button);
 }
 
 // progress shows how much of the image has arrived, at all sites together, and how long the slowest transfer still

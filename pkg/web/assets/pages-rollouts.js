@@ -7,6 +7,7 @@ import { finder } from "./finder.js";
 import { clock, fullName, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
 import { groupsOf } from "./fabric.js";
 import { isUnfinished, regionalCard, regionalOf } from "./regional.js";
+import { changeList, gateNote, resultsSoFar } from "./review.js";
 import { groupNotes } from "./running.js";
 import { said, textOf } from "./sentences.js";
 import { inBarOrder, phasesOf, waveBar, waveWords } from "./wave-bar.js";
@@ -63,18 +64,24 @@ export const rolloutCard = (r) => h("li", { class: "item" },
   r.reason ? h("p", {}, textOf(r, "reason")) : null);
 
 export function rolloutPage(live, id) {
-  const el = h("div", { class: "page" }), feed = "rollout:" + id, head = h("div"), rest = h("div");
+  const el = h("div", { class: "page" }), feed = "rollout:" + id, head = h("div"), changes = h("div"), about = h("div"), rest = h("div");
+  const title = () => {
+    const r = live.get(feed)?.get("rollout");
+    return r ? rolloutName(r) : t("rollout.title", id);
+  };
   return {
-    feeds: ["tree", feed], title: () => t("rollout.title", id), el,
+    feeds: ["tree", feed], title, el,
     update() {
       const parts = live.get(feed), error = live.error(feed), r = parts?.get("rollout");
-      if (!el.firstChild) el.append(head, rest);
+      if (!el.firstChild) el.append(head, changes, about, rest);
       if (!r) {
         return swap(head, h("h1", {}, t("rollout.title", id)), error ? h("p", { class: "callout" }, error.code === "NotFound" ? t("rollout.none", id) : error.code === "FailedPrecondition" ? t("rollouts.hq") : said(error.message)) : loading());
       }
       const pick = (prefix) => [...parts].filter(([k]) => k.startsWith(prefix)).sort(([a], [b]) => (a < b ? -1 : 1)).map(([, v]) => v);
       const waves = pick("w/").map((w, i) => ({ ...w, heardAt: w.heardAt, groups: pick(`g/${String(i).padStart(3, "0")}/`) }));
-      swap(head, header(r), steering(r));
+      swap(head, header(r), steering(r, waves));
+      swap(changes, r.versions ? section(t("review.changes"), changeList(r.versions)) : null);
+      swap(about, details(r));
       swap(rest, section(t("rollout.waves"), h("ol", { class: "waves" }, waves.map((w, i) => wave(r, w, i + 1, live)))),
         section(t("rollout.receipt"), receipt(r, pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, textOf(x, "text")), h("span", { class: "quiet" }, x.actor))))));
     },
@@ -82,18 +89,22 @@ export function rolloutPage(live, id) {
 }
 
 const header = (r) => [
-  h("div", { class: "headline" }, h("h1", {}, t("rollout.title", r.id)), stateWord(r.phase, stateName(r.phase))),
+  h("div", { class: "headline" }, h("h1", {}, rolloutName(r)), stateWord(r.phase, stateName(r.phase))),
   r.reason && !verbOf[r.phase] ? h("p", { class: "reason" }, textOf(r, "reason")) : null,
-  facts([[t("rollout.release"), r.release ? [h("strong", {}, rolloutName(r)), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", image(x.digest, sourceTag(x)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
+];
+
+const details = (r) => [
+  facts([[t("rollout.id"), h("code", {}, r.id)], [t("rollout.release"), r.release ? [h("strong", {}, r.release.name + " " + r.release.version), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", image(x.digest, sourceTag(x)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
     [t("rollouts.started"), stamp(r.started)], [t("rollouts.ended"), r.ended ? stamp(r.ended) : null], [t("rollout.plan"), r.plan || "–"], [t("images.by"), r.actor], [t("rollout.nowave"), r.withoutWave?.map((g) => h("div", {}, groupLink(g)))]]),
   r.settled ? h("p", { class: "quiet" }, t("rollout.settled")) : null, r.supersededBy ? h("p", { class: "quiet" }, t("rollout.superseded", r.supersededBy)) : null,
 ];
 
 // steering shows whom the rollout waits for, and the buttons. Readers who lack the one that continues it get the command.
-function steering(r) {
-  const verb = verbOf[r.phase], buttons = ["approve", "reject", "pause", "resume", "abort", "rollback"].map((v) => steer(v, r));
+function steering(r, waves) {
+  const verb = verbOf[r.phase], buttons = ["approve", "resume", "pause", "reject", "abort", "rollback"].map((v) => steer(v, r));
   return h("div", { class: verb ? "steering callout" : "steering" }, verb ? h("p", {}, h("b", {}, t(verb === "approve" ? "rollout.needs.approve" : "rollout.needs.resume")), " ", textOf(r, "reason")) : null,
-    h("p", { class: "buttons" }, buttons, verb && !steer(verb, r) ? command(`fanoutctl rollout ${verb} ${r.id}`) : null), r.settled ? null : hint());
+    verb === "approve" ? resultsSoFar(r, waves) : null,
+    h("p", { class: "buttons" }, verb && !steer(verb, r) ? command(`fanoutctl rollout ${verb} ${r.id}`) : null, buttons), r.settled ? null : hint());
 }
 
 function wave(r, w, number, live) {
@@ -102,19 +113,11 @@ function wave(r, w, number, live) {
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
     h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, waveWords(phases)), soak(r, w, live)),
     waveBar(w.name, phases), w.reason ? h("p", { class: "reason" }, textOf(w, "reason")) : null, groups(r, w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
-    h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
+    h("ul", { class: "notes" }, w.gates.map(gateNote),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), ` (${w.windowZone}) `, w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
       w.opened ? h("li", { class: "quiet" }, waveTimes(w)) : null,
       w.awaitHealthy ? h("li", { class: "quiet" }, t("running.awaited")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
-}
-
-// metric shows the conditions of a check, and its answers before the one in the detail, which follows.
-function metric(m, detail) {
-  if (!m) return null;
-  const earlier = detail?.startsWith("result ") ? m.answers.slice(0, -1) : m.answers;
-  const one = (word, condition) => condition ? [" · " + t(word) + " ", h("code", {}, condition)] : null;
-  return [one("rollout.gate.success", m.successCondition), one("rollout.gate.failure", m.failureCondition), detail ? " · " + earlier.map((a) => a.value + " →").join(" ") : null];
 }
 
 // waveTimes says when a wave opened, and how long it took.

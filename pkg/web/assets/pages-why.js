@@ -6,7 +6,7 @@ import { ago, bytes, count, groupName, short, stamp, timeOfDay } from "./format.
 import { answerOf, causeWords, fixOf, original, reasonOf, said } from "./sentences.js";
 import { language, t, stateName } from "./words.js";
 import { groupLink, link, loading, refLink, section, versionWord, whyLink, withCommands } from "./parts.js";
-import { over, rolloutsOf } from "./steering.js";
+import { over, rolloutName, rolloutsOf } from "./steering.js";
 
 const justAsked = 5000; // ms during which a requested blob may have no data yet
 
@@ -46,7 +46,7 @@ const activeRollout = (live, ref) => rolloutsOf(live, ref).find((r) => !over.has
 // pageFor returns a link to the page that deals with the cause of x, or null. rollout is the active one of the ref.
 function pageFor(x, rollout) {
   switch (x.exactCause || x.cause) {
-    case "held-by-wave": case "moves-together": case "under-rollout": return rollout ? link("/rollout/" + rollout.id, t("see.rollout", rollout.id)) : null;
+    case "held-by-wave": case "moves-together": case "under-rollout": return rollout ? link("/rollout/" + rollout.id, t("see.rollout", rolloutName(rollout))) : null;
     case "frozen": return x.group ? link("/group/" + x.group, t("see.freeze")) : null;
     case "budget": return link("/links", t("see.links"));
     case "deletion-waits": return link("/conflicts", t("see.deletions"));

@@ -42,7 +42,9 @@ export function regionalCard(rollout) {
   const deliveredCount = groups.filter(([, state]) => state === "delivered").length;
   const isSuperseded = groups.every(([, state]) => state === "superseded");
 
-  const title = h("b", {}, t("rollout.title", rollout.id));
+  const [first, ...others] = rollout.refs;
+  const name = [first.ref, first.version && "→ " + first.version, others.length > 0 && "+" + others.length];
+  const title = h("span", {}, h("b", {}, name.filter(Boolean).join(" ")), " ", h("code", { class: "quiet" }, rollout.id));
   const progress = isSuperseded ? t("regional.superseded") : t("regional.groups", deliveredCount, groups.length);
   const header = h("div", { class: "item-head" }, title, h("span", {}, progress));
 

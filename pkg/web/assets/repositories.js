@@ -1,10 +1,11 @@
 // A list of images, grouped by repository.
 
 import { addressOf } from "./address.js";
-import { h } from "./dom.js";
+import { h, stateWord } from "./dom.js";
 import { bytes, count, timeOfDay } from "./format.js";
 import { image, link, table } from "./parts.js";
-import { t } from "./words.js";
+import { releaseButton } from "./release.js";
+import { stateName, t } from "./words.js";
 
 /**
  * @typedef {object} Image
@@ -16,7 +17,10 @@ import { t } from "./words.js";
  * @property {boolean} deleted
  * @property {number} referrers
  * @property {number} delivered
+ * @property {number} [ready] The number of sites that have the content, with or without the tag.
+ * @property {number} [failed]
  * @property {number} sites
+ * @property {string} [staging] It is "staged", "promoted" or "rolled-back" for a staged push.
  * @property {number} size
  * @property {number} revision
  * @property {string} [publishedAt]
@@ -65,7 +69,7 @@ export function repositoryList(doc, opened, onChange) {
     const button = h(
       "button",
       { type: "button", class: "repository", "aria-expanded": String(isOpen), "data-key": name, onclick: toggle },
-      h("b", {}, name),
+      h("span", {}, h("b", {}, name), repositoryMarks(images)),
       h("span", { class: "quiet" }, t(doc.more ? "images.tags.least" : "images.tags", count(images.length))),
       h("span", { class: "quiet" }, t("images.newest", tagOf(images[0]))),
       h("span", { class: "quiet" }, timeOfDay(images[0].publishedAt)),
@@ -74,9 +78,47 @@ export function repositoryList(doc, opened, onChange) {
     if (!isOpen) {
       return h("li", {}, button);
     }
-    return h("li", {}, button, tagTable(images), linksToOlder ? olderImagesLink(name) : null);
+    const release = releaseButton(name, "");
+    const buttons = release && h("p", { class: "buttons" }, release);
+    return h("li", {}, button, buttons, tagTable(images), linksToOlder ? olderImagesLink(name) : null);
   });
   return h("ul", { class: "repositories" }, items);
+}
+
+/**
+ * repositoryMarks counts the staged and the failing images of a repository, so that they show while it is closed.
+ * @param {Image[]} images
+ */
+function repositoryMarks(images) {
+  const stagedCount = images.filter((entry) => entry.staging === "staged").length;
+  const failingCount = images.filter((entry) => entry.failed).length;
+  return [
+    stagedCount > 0 ? [" ", stateWord("held", t("images.staged", count(stagedCount)))] : null,
+    failingCount > 0 ? [" ", stateWord("failed", t("images.failing", count(failingCount)))] : null,
+  ];
+}
+
+/**
+ * sitesCell says how many sites have an image, and marks it if it is staged or fails.
+ * @param {Image} entry
+ */
+function sitesCell(entry) {
+  /** @type {Record<string, string>} */
+  const shapes = { staged: "held", promoted: "succeeded", "rolled-back": "failed" };
+  const marks = [
+    entry.staging && stateWord(shapes[entry.staging], stateName(entry.staging)),
+    entry.failed && stateWord("failed", t("images.failed", count(entry.failed))),
+  ].filter(Boolean);
+
+  if (!entry.sites) {
+    return marks.length > 0 ? marks : "–";
+  }
+
+  // Below headquarters, a staged image has no tag. So it matters how many sites have its content.
+  const sites = entry.staging
+    ? t("images.ready", count(entry.ready ?? 0), count(entry.sites))
+    : t("images.of", count(entry.delivered), count(entry.sites));
+  return [marks.map((mark) => h("div", {}, mark)), sites];
 }
 
 /** @param {string} repository */
@@ -118,7 +160,7 @@ function tagRow(entry) {
   return [
     tag,
     digests,
-    entry.sites > 0 ? t("images.of", count(entry.delivered), count(entry.sites)) : "–",
+    sitesCell(entry),
     entry.size > 0 ? bytes(entry.size) : "–",
     count(entry.revision),
     timeOfDay(entry.publishedAt),

@@ -1,7 +1,7 @@
 // The buttons that change a rollout, and the rollout that a ref waits for.
 
 import { action } from "./actions.js";
-import { fullName } from "./format.js";
+import { fullName, short } from "./format.js";
 import { t } from "./words.js";
 
 export const over = new Set(["succeeded", "failed", "aborted", "rolled-back"]);
@@ -30,8 +30,39 @@ export function taken(r) {
   return [...refs].map(([id, list]) => " " + t("ask.taken", id, list.slice(0, most).join(", ") + (list.length > most ? ", …" : "")));
 }
 
-// rolloutName names a rollout by its release file, or else by its refs and the versions that they get.
-export const rolloutName = (r) => (r.release ? r.release.name + " " + r.release.version : r.refs.map((x) => x.ref + version(x)).join(", "));
+// A title names at most this many of the versions that a rollout replaces.
+const maxReplacedInTitle = 2;
+
+// rolloutName returns the title of a rollout: its application, the versions that it replaces, and the one that it brings.
+// The application is the product of its release file, or else its first ref.
+export function rolloutName(r) {
+  if (r.release) {
+    const hasOtherVersion = r.previousRelease && r.previousRelease !== r.release.version;
+    return `${r.release.name} ${hasOtherVersion ? r.previousRelease + " → " : ""}${r.release.version}`;
+  }
+
+  // An older agent sends no versions.
+  if (!r.versions) {
+    return r.refs.map((x) => x.ref + version(x)).join(", ");
+  }
+  return changeName(r.versions[0]) + (r.refs.length > 1 ? " +" + (r.refs.length - 1) : "");
+}
+
+// changeName names the change of one ref, such as "shop/web:live 2.4.1 → 2.5.0".
+function changeName({ ref, now, to }) {
+  const replaced = now.filter((x) => x.image.digest && !x.tag && x.image.digest !== to.digest).map((x) => x.image);
+  if (replaced.length === 0) {
+    const isNamedByRef = to.version === tagOf(ref) || ref.includes("@");
+    return isNamedByRef ? ref : `${ref} → ${to.version || short(to.digest)}`;
+  }
+
+  // If two images have the same version, their digests tell them apart.
+  const isAmbiguous = replaced.some((image) => image.version === to.version);
+  const nameOf = (image) => (isAmbiguous || !image.version ? short(image.digest) : image.version);
+  const names = replaced.slice(0, maxReplacedInTitle).map(nameOf);
+  return `${ref} ${names.join(", ")}${replaced.length > names.length ? ", …" : ""} → ${nameOf(to)}`;
+}
+
 // sourceTag returns the tag from which a ref was promoted, unless that is the ref's own tag.
 export const sourceTag = (x) => (x?.source && tagOf(x.source) !== tagOf(x.ref) && !x.source.includes("@") ? tagOf(x.source) : "");
 const tagOf = (ref) => ref.slice(ref.lastIndexOf(":") + 1);
@@ -48,13 +79,14 @@ function questionKey(verb, r) {
 export function steer(verb, r) {
   const ask = questionKey(verb, r);
   const state = ["pause", "rollback", "abort"].includes(verb) ? ask : r.waveNumber + " " + r.since; // the next gate is another question
-  const question = t(ask, r.id + " · " + rolloutName(r), r.wave) + (verb === "rollback" ? taken(r).join("") : "");
-  return fits(verb, r) ? action(verb, { rollout: r.id, state }, question) : null;
+  const question = t(ask, rolloutName(r), r.wave) + (verb === "rollback" ? taken(r).join("") : "");
+  const isDestructive = verb === "resume" && ["abort", "rollback"].includes(r.onResume);
+  return fits(verb, r) ? action(verb, { rollout: r.id, state, isDestructive }, question) : null;
 }
 
 // retry returns the button for a group of the wave with this number, or null.
 export const retry = (r, number, g) => ((g.phase === "failed" || g.phase === "skipped") && number >= r.waveNumber && !over.has(r.phase) && !goesBack(r)
-  ? action("retry", { rollout: r.id, group: g.group }, t("ask.retry", fullName(g.group), r.id)) : null);
+  ? action("retry", { rollout: r.id, group: g.group }, t("ask.retry", fullName(g.group), rolloutName(r))) : null);
 
 // skip returns the button that lets a rollout continue without a group of the wave with this number, or null.
 export function skip(r, number, g) {
@@ -63,7 +95,7 @@ export function skip(r, number, g) {
   const awaited = goesBack(r) ? g.phase !== "pending" : number >= r.waveNumber || holdsLaterWaves;
   if (over.has(r.phase) || finished || !awaited) return null;
   const ask = goesBack(r) ? "ask.skip.back" : "ask.skip";
-  return action("skip", { rollout: r.id, group: g.group, state: ask }, t(ask, fullName(g.group), r.id));
+  return action("skip", { rollout: r.id, group: g.group, state: ask }, t(ask, fullName(g.group), rolloutName(r)));
 }
 
 // rolloutsOf returns the rollouts of a ref, or all, newest first.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/web"
@@ -138,6 +139,12 @@ func (a Agent) readRollout(ctx context.Context, id string) (*catalogv1.Rollout, 
 // isAllowed reports whether the caller's roles allow a change at an agent of the given group. If the change
 // steers a rollout, rollout must be that rollout.
 func isAllowed(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, change web.Change) bool {
+	// Only headquarters starts rollouts, whatever the roles are.
+	_, startsRollout := change.Request.(*adminv1.StartRolloutRequest)
+	if startsRollout && grouppath.Parent(group) != "" {
+		return false
+	}
+
 	table := roles.GetAccess()
 	caller := callerOf(roles)
 	if err := access.Check(table, caller, actionOf(change, group, rollout)); err != nil {

@@ -106,3 +106,19 @@ func TestMay(t *testing.T) {
 		}
 	}
 }
+
+func TestMay_Promote(t *testing.T) {
+	roles := &adminv1.AccessResponse{Caller: "ci", Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{
+		{Role: "publisher", Users: []string{"ci"}, Repositories: []string{"app/**"}},
+	}}}
+	for _, c := range []struct {
+		group, repository string
+		want              bool
+	}{{"hq", "app/web", true}, {"hq", "base/os", false}, {"hq/gd", "app/web", false}} {
+		req := &adminv1.StartRolloutRequest{Refs: []string{c.repository}}
+		change := web.Change{Method: adminv1.AdminService_StartRollout_FullMethodName, Request: req}
+		if got := isAllowed(roles, c.group, nil /* rollout */, change); got != c.want {
+			t.Errorf("%s at %s: %t", c.repository, c.group, got)
+		}
+	}
+}

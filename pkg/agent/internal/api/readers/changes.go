@@ -29,6 +29,12 @@ type changes struct {
 func (s changes) Allowed(ctx context.Context, candidates []web.Change) []web.Change {
 	g := s.readers.guard
 	return slices.DeleteFunc(candidates, func(c web.Change) bool {
+		// Only headquarters starts rollouts, whatever the roles are.
+		_, startsRollout := c.Request.(*adminv1.StartRolloutRequest)
+		if startsRollout && !s.readers.conf.Headquarters() {
+			return true
+		}
+
 		// Whether a person may approve a rollout also depends on who started it. That is normally checked by
 		// the handler, which does not run here, so pass the check to the guard.
 		var extraCheck func(context.Context) error
