@@ -256,6 +256,16 @@ func (p *Page) Click(t testing.TB, selector string) {
 	p.run(t, chromedp.Click(chromedp.CSS(selector)))
 }
 
+// DoubleClick clicks twice on the place where the centre of an element is at first, as a hand does. The element must be
+// on the screen.
+func (p *Page) DoubleClick(t testing.TB, selector string) {
+	t.Helper()
+	centre := Value[[]float64](t, p, fmt.Sprintf(
+		`((r) => [r.x + r.width / 2, r.y + r.height / 2])(document.querySelector(%q).getBoundingClientRect())`, selector))
+	x, y := centre[0], centre[1]
+	p.run(t, chromedp.MouseClickXY(x, y), chromedp.MouseClickXY(x, y, chromedp.ClickCount(2)))
+}
+
 // Screenshot returns the visible part of the page as PNG.
 func (p *Page) Screenshot(t testing.TB) []byte {
 	t.Helper()
