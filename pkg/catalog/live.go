@@ -45,6 +45,12 @@ func promotedAt(rec *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
+// Promoted returns the records whose tags have had a rollout, the last promoted one first. It does not read the others.
+func (s *Snapshot) Promoted() []*catalogv1.Record {
+	lastFirst := func(a, b *catalogv1.Record) int { return promotedAt(b).Compare(promotedAt(a)) }
+	return slices.SortedStableFunc(s.records.decodeAll(s.records.promoted.Scan), lastFirst)
+}
+
 // promotedForAllAt is like promotedAt, but counts only the rollouts whose image has become the base of the
 // record.
 func promotedForAllAt(rec *catalogv1.Record) time.Time {

@@ -41,6 +41,8 @@ const (
 	flagMarked
 	// The record has no body, and recordSet keeps its message.
 	flagWhole
+	// The tag has had a rollout. recordSet has an index of these.
+	flagPromoted
 )
 
 // packHead returns the header and the key of a packed record. Without a body, the result also serves as a
@@ -74,6 +76,9 @@ func pack(rec *catalogv1.Record) packed {
 	hasLifecycleState := Optional(rec) || IsPurge(rec) || PinnedDigest(rec.Tag) != ""
 	if rec.Deleted || hasLifecycleState || len(rec.Releases) > 0 {
 		flags |= flagMarked
+	}
+	if !promotedAt(rec).IsZero() {
+		flags |= flagPromoted
 	}
 
 	wire, err := proto.Marshal(rec)

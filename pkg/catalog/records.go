@@ -21,6 +21,8 @@ type recordSet struct {
 	// marked contains the records that are deleted, expired or pins, or that give some groups another image.
 	// It is sorted by revision and then by ref.
 	marked sorted.Set[packed]
+	// promoted contains the records whose tags have had a rollout. It is sorted by revision and then by ref.
+	promoted sorted.Set[packed]
 	// whole contains the messages of the whole records. Each record has several entries:
 	//
 	//   - One under noRollout, the empty ID, by which decode finds the message.
@@ -58,6 +60,7 @@ func newRecordSet() recordSet {
 		byRef:      sorted.New(func(a, b packed) bool { return a.key() < b.key() }),
 		byRevision: sorted.New(byRevision),
 		marked:     sorted.New(byRevision),
+		promoted:   sorted.New(byRevision),
 		whole:      sorted.New(byRollout),
 	}
 }
@@ -67,6 +70,7 @@ func (r *recordSet) copy() recordSet {
 		byRef:      r.byRef.Copy(),
 		byRevision: r.byRevision.Copy(),
 		marked:     r.marked.Copy(),
+		promoted:   r.promoted.Copy(),
 		whole:      r.whole.Copy(),
 		live:       r.live,
 	}
@@ -99,6 +103,9 @@ func (r *recordSet) put(rec *catalogv1.Record) {
 	if p.has(flagMarked) {
 		r.marked.Set(p)
 	}
+	if p.has(flagPromoted) {
+		r.promoted.Set(p)
+	}
 	if p.has(flagWhole) {
 		for _, id := range append(rolloutsOf(rec), noRollout) {
 			r.whole.Set(wholeRecord{id, p.key(), rec})
@@ -121,6 +128,9 @@ func (r *recordSet) unindex(p packed) {
 	r.byRevision.Delete(p)
 	if p.has(flagMarked) {
 		r.marked.Delete(p)
+	}
+	if p.has(flagPromoted) {
+		r.promoted.Delete(p)
 	}
 	if p.has(flagWhole) {
 		for _, id := range append(rolloutsOf(r.decode(p)), noRollout) {

@@ -14,10 +14,10 @@ const maxChannels = 10
 // commitName matches a tag that contains the ID of a commit, such as 3fa9c1e, sha-3fa9c1e or main-g3fa9c1e.
 var commitName = regexp.MustCompile(`(^|[-_.])g?[0-9a-f]{7,}($|[-_.])`)
 
-// isChannel reports whether a promoted tag is a channel: a tag that clusters follow from image to image, such
+// IsChannel reports whether a promoted tag is a channel: a tag that clusters follow from image to image, such
 // as "live". Every tag that has moved is a channel. Any other tag is a channel unless its name looks like a
 // version or a commit.
-func isChannel(t Tag) bool {
+func IsChannel(t Tag) bool {
 	// tagorder also treats "latest" as a version, so a digit is required here.
 	isVersion := hasDigit(t.Name) && tagorder.IsVersion(t.Name)
 	namesBuild := isVersion || commitName.MatchString(t.Name)

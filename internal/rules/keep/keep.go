@@ -58,7 +58,7 @@ func New(keep int, tags []Tag) *Repository {
 			r.pinned[t.Image] = true
 		}
 		switch {
-		case !t.Promoted.IsZero() && isChannel(t):
+		case !t.Promoted.IsZero() && IsChannel(t):
 			r.channels = append(r.channels, t)
 		case !t.Released.IsZero():
 			r.versions = append(r.versions, t)
