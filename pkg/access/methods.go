@@ -91,6 +91,7 @@ var Methods = map[string]Method{
 
 	adminService + "Tree":      {Agents: Members, Verb: View},
 	adminService + "Where":     {Agents: Members, Verb: View},
+	adminService + "Board":     {Agents: Members, Verb: View},
 	adminService + "Pending":   {Agents: Members, Verb: View},
 	adminService + "Why":       {Agents: Members | Above, Verb: View},
 	adminService + "Top":       {Agents: Members | Above, Verb: View},

@@ -15618,7 +15618,7 @@ var File_fanout_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfanout/admin/v1/admin.proto\x12\x0ffanout.admin.v1\x1a\x1dfanout/admin/v1/running.proto\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1ffanout/catalog/v1/episode.proto\x1a\x1cfanout/catalog/v1/pull.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x19fanout/tree/v1/tree.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"e\n" +
+	"\x1bfanout/admin/v1/admin.proto\x12\x0ffanout.admin.v1\x1a\x1bfanout/admin/v1/board.proto\x1a\x1dfanout/admin/v1/running.proto\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1ffanout/catalog/v1/episode.proto\x1a\x1cfanout/catalog/v1/pull.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x19fanout/tree/v1/tree.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"e\n" +
 	"\x14ProbeRegistryRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x125\n" +
 	"\x06member\x18\x02 \x01(\v2\x1d.fanout.admin.v1.RegistryUserR\x06member\"d\n" +
@@ -16852,11 +16852,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05fresh\x18\xa0\x01 \x01(\bR\x05fresh\"j\n" +
 	"\x15FinishRestoreResponse\x126\n" +
 	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\x12\x19\n" +
-	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\x94.\n" +
+	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xdc.\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
-	"\x05Where\x12\x1d.fanout.admin.v1.WhereRequest\x1a\x1e.fanout.admin.v1.WhereResponse0\x01\x12N\n" +
+	"\x05Where\x12\x1d.fanout.admin.v1.WhereRequest\x1a\x1e.fanout.admin.v1.WhereResponse0\x01\x12F\n" +
+	"\x05Board\x12\x1d.fanout.admin.v1.BoardRequest\x1a\x1e.fanout.admin.v1.BoardResponse\x12N\n" +
 	"\aPending\x12\x1f.fanout.admin.v1.PendingRequest\x1a .fanout.admin.v1.PendingResponse0\x01\x12@\n" +
 	"\x03Why\x12\x1b.fanout.admin.v1.WhyRequest\x1a\x1c.fanout.admin.v1.WhyResponse\x12@\n" +
 	"\x03Top\x12\x1b.fanout.admin.v1.TopRequest\x1a\x1c.fanout.admin.v1.TopResponse\x12F\n" +
@@ -17180,10 +17181,12 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v11.RateOverride)(nil),             // 237: fanout.catalog.v1.RateOverride
 	(v12.Priority)(0),                    // 238: fanout.transfer.v1.Priority
 	(*v1.RecoveryOrder)(nil),             // 239: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),         // 240: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),               // 241: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),        // 242: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),              // 243: fanout.admin.v1.RunningResponse
+	(*BoardRequest)(nil),                 // 240: fanout.admin.v1.BoardRequest
+	(*ReportClusterRequest)(nil),         // 241: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 242: fanout.admin.v1.RunningRequest
+	(*BoardResponse)(nil),                // 243: fanout.admin.v1.BoardResponse
+	(*ReportClusterResponse)(nil),        // 244: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 245: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
@@ -17430,145 +17433,147 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	8,   // 241: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
 	11,  // 242: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
 	18,  // 243: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	22,  // 244: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	25,  // 245: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	29,  // 246: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	175, // 247: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	157, // 248: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	166, // 249: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	168, // 250: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	159, // 251: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	163, // 252: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	171, // 253: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	173, // 254: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	33,  // 255: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	35,  // 256: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	37,  // 257: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	39,  // 258: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	41,  // 259: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	44,  // 260: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	48,  // 261: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	50,  // 262: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	52,  // 263: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 264: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
-	58,  // 265: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	62,  // 266: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	64,  // 267: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	68,  // 268: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	70,  // 269: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	72,  // 270: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	74,  // 271: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	78,  // 272: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	76,  // 273: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	80,  // 274: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	82,  // 275: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	84,  // 276: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	183, // 277: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	181, // 278: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	46,  // 279: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	102, // 280: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	116, // 281: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	121, // 282: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	123, // 283: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	125, // 284: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	127, // 285: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	129, // 286: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	131, // 287: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	135, // 288: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	137, // 289: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	141, // 290: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	147, // 291: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
-	142, // 292: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	144, // 293: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	149, // 294: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	151, // 295: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	153, // 296: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	155, // 297: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	139, // 298: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	86,  // 299: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	88,  // 300: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	94,  // 301: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	96,  // 302: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	98,  // 303: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	113, // 304: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	110, // 305: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 306: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 307: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 308: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	240, // 309: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	241, // 310: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 311: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 312: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	19,  // 313: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	23,  // 314: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	26,  // 315: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	30,  // 316: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	176, // 317: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	158, // 318: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	167, // 319: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	169, // 320: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	161, // 321: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	164, // 322: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	172, // 323: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	174, // 324: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	34,  // 325: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	36,  // 326: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	38,  // 327: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	40,  // 328: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	42,  // 329: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	45,  // 330: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	49,  // 331: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	51,  // 332: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	57,  // 333: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 334: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
-	59,  // 335: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	63,  // 336: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	65,  // 337: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	69,  // 338: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	71,  // 339: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	73,  // 340: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	75,  // 341: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	79,  // 342: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	77,  // 343: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	81,  // 344: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	83,  // 345: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	85,  // 346: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	184, // 347: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	182, // 348: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	47,  // 349: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	103, // 350: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	117, // 351: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	122, // 352: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	124, // 353: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	126, // 354: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	128, // 355: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	130, // 356: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	132, // 357: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	136, // 358: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	138, // 359: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	146, // 360: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	148, // 361: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
-	143, // 362: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	145, // 363: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	150, // 364: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	152, // 365: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	154, // 366: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	156, // 367: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	140, // 368: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	87,  // 369: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	89,  // 370: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	95,  // 371: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	97,  // 372: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	99,  // 373: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	115, // 374: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	111, // 375: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 376: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 377: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 378: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	242, // 379: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	243, // 380: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	311, // [311:381] is the sub-list for method output_type
-	241, // [241:311] is the sub-list for method input_type
+	240, // 244: fanout.admin.v1.AdminService.Board:input_type -> fanout.admin.v1.BoardRequest
+	22,  // 245: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	25,  // 246: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	29,  // 247: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	175, // 248: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	157, // 249: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	166, // 250: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	168, // 251: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	159, // 252: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	163, // 253: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	171, // 254: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	173, // 255: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	33,  // 256: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	35,  // 257: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	37,  // 258: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	39,  // 259: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	41,  // 260: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	44,  // 261: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	48,  // 262: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	50,  // 263: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	52,  // 264: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 265: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
+	58,  // 266: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	62,  // 267: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	64,  // 268: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	68,  // 269: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	70,  // 270: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	72,  // 271: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	74,  // 272: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	78,  // 273: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	76,  // 274: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	80,  // 275: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	82,  // 276: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	84,  // 277: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	183, // 278: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	181, // 279: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	46,  // 280: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	102, // 281: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	116, // 282: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	121, // 283: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	123, // 284: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	125, // 285: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	127, // 286: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	129, // 287: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	131, // 288: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	135, // 289: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	137, // 290: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	141, // 291: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	147, // 292: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	142, // 293: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	144, // 294: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	149, // 295: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	151, // 296: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	153, // 297: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	155, // 298: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	139, // 299: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	86,  // 300: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	88,  // 301: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	94,  // 302: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	96,  // 303: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	98,  // 304: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	113, // 305: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	110, // 306: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 307: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 308: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 309: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	241, // 310: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	242, // 311: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 312: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 313: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	19,  // 314: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	243, // 315: fanout.admin.v1.AdminService.Board:output_type -> fanout.admin.v1.BoardResponse
+	23,  // 316: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	26,  // 317: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	30,  // 318: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	176, // 319: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	158, // 320: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	167, // 321: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	169, // 322: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	161, // 323: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	164, // 324: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	172, // 325: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	174, // 326: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	34,  // 327: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	36,  // 328: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	38,  // 329: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	40,  // 330: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	42,  // 331: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	45,  // 332: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	49,  // 333: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	51,  // 334: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	57,  // 335: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 336: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
+	59,  // 337: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	63,  // 338: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	65,  // 339: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	69,  // 340: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	71,  // 341: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	73,  // 342: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	75,  // 343: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	79,  // 344: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	77,  // 345: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	81,  // 346: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	83,  // 347: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	85,  // 348: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	184, // 349: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	182, // 350: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	47,  // 351: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	103, // 352: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	117, // 353: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	122, // 354: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	124, // 355: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	126, // 356: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	128, // 357: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	130, // 358: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	132, // 359: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	136, // 360: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	138, // 361: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	146, // 362: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	148, // 363: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	143, // 364: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	145, // 365: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	150, // 366: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	152, // 367: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	154, // 368: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	156, // 369: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	140, // 370: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	87,  // 371: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	89,  // 372: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	95,  // 373: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	97,  // 374: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	99,  // 375: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	115, // 376: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	111, // 377: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 378: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 379: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 380: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	244, // 381: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	245, // 382: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	312, // [312:383] is the sub-list for method output_type
+	241, // [241:312] is the sub-list for method input_type
 	241, // [241:241] is the sub-list for extension type_name
 	241, // [241:241] is the sub-list for extension extendee
 	0,   // [0:241] is the sub-list for field type_name
@@ -17579,6 +17584,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 	if File_fanout_admin_v1_admin_proto != nil {
 		return
 	}
+	file_fanout_admin_v1_board_proto_init()
 	file_fanout_admin_v1_running_proto_init()
 	file_fanout_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
 	file_fanout_admin_v1_admin_proto_msgTypes[21].OneofWrappers = []any{}

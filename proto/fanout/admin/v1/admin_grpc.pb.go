@@ -24,6 +24,7 @@ const (
 	AdminService_Publish_FullMethodName           = "/fanout.admin.v1.AdminService/Publish"
 	AdminService_Tree_FullMethodName              = "/fanout.admin.v1.AdminService/Tree"
 	AdminService_Where_FullMethodName             = "/fanout.admin.v1.AdminService/Where"
+	AdminService_Board_FullMethodName             = "/fanout.admin.v1.AdminService/Board"
 	AdminService_Pending_FullMethodName           = "/fanout.admin.v1.AdminService/Pending"
 	AdminService_Why_FullMethodName               = "/fanout.admin.v1.AdminService/Why"
 	AdminService_Top_FullMethodName               = "/fanout.admin.v1.AdminService/Top"
@@ -113,6 +114,8 @@ type AdminServiceClient interface {
 	// Where returns the status of one ref at every site. With watch, it sends a new status after each change.
 	// NOT_FOUND: the ref is not in the catalog.
 	Where(ctx context.Context, in *WhereRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WhereResponse], error)
+	// Board returns which version of each application each site serves, and what the clusters run instead.
+	Board(ctx context.Context, in *BoardRequest, opts ...grpc.CallOption) (*BoardResponse, error)
 	// Pending lists the refs that a site does not serve as it should. With watch, it sends a new list after each
 	// change.
 	// NOT_FOUND: this agent does not know the site.
@@ -369,6 +372,16 @@ func (c *adminServiceClient) Where(ctx context.Context, in *WhereRequest, opts .
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_WhereClient = grpc.ServerStreamingClient[WhereResponse]
+
+func (c *adminServiceClient) Board(ctx context.Context, in *BoardRequest, opts ...grpc.CallOption) (*BoardResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BoardResponse)
+	err := c.cc.Invoke(ctx, AdminService_Board_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *adminServiceClient) Pending(ctx context.Context, in *PendingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PendingResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -1144,6 +1157,8 @@ type AdminServiceServer interface {
 	// Where returns the status of one ref at every site. With watch, it sends a new status after each change.
 	// NOT_FOUND: the ref is not in the catalog.
 	Where(*WhereRequest, grpc.ServerStreamingServer[WhereResponse]) error
+	// Board returns which version of each application each site serves, and what the clusters run instead.
+	Board(context.Context, *BoardRequest) (*BoardResponse, error)
 	// Pending lists the refs that a site does not serve as it should. With watch, it sends a new list after each
 	// change.
 	// NOT_FOUND: this agent does not know the site.
@@ -1352,6 +1367,9 @@ func (UnimplementedAdminServiceServer) Tree(*TreeRequest, grpc.ServerStreamingSe
 }
 func (UnimplementedAdminServiceServer) Where(*WhereRequest, grpc.ServerStreamingServer[WhereResponse]) error {
 	return status.Error(codes.Unimplemented, "method Where not implemented")
+}
+func (UnimplementedAdminServiceServer) Board(context.Context, *BoardRequest) (*BoardResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Board not implemented")
 }
 func (UnimplementedAdminServiceServer) Pending(*PendingRequest, grpc.ServerStreamingServer[PendingResponse]) error {
 	return status.Error(codes.Unimplemented, "method Pending not implemented")
@@ -1607,6 +1625,24 @@ func _AdminService_Where_Handler(srv interface{}, stream grpc.ServerStream) erro
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_WhereServer = grpc.ServerStreamingServer[WhereResponse]
+
+func _AdminService_Board_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BoardRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Board(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Board_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Board(ctx, req.(*BoardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _AdminService_Pending_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(PendingRequest)
@@ -2747,6 +2783,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "fanout.admin.v1.AdminService",
 	HandlerType: (*AdminServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Board",
+			Handler:    _AdminService_Board_Handler,
+		},
 		{
 			MethodName: "Why",
 			Handler:    _AdminService_Why_Handler,

@@ -84,6 +84,11 @@ func (p Page) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*admi
 	return p.Server.Episodes(ctx, req)
 }
 
+// Board returns the data for the page that displays the versions.
+func (p Page) Board(ctx context.Context, req *adminv1.BoardRequest) (*adminv1.BoardResponse, error) {
+	return p.Server.Board(ctx, req)
+}
+
 // Conflicts implements web.Lists.
 func (p Page) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error) {
 	return p.Server.Conflicts(ctx, &adminv1.ConflictsRequest{})

@@ -152,6 +152,23 @@ func (p limitedPage) Episodes(ctx context.Context, req *adminv1.EpisodesRequest)
 	return limitToRegion(p, r), nil
 }
 
+// Board returns the versions in the groups that the person may view.
+func (p limitedPage) Board(ctx context.Context, req *adminv1.BoardRequest) (*adminv1.BoardResponse, error) {
+	if p.mayView(p.readers.conf.Group) {
+		return p.Page.Board(ctx, req)
+	}
+
+	groups, ok := region.New(p.readers.guard.Catalog(), p.mayView).Select(req.GetGroups())
+	if !ok {
+		return nil, p.checkSubtree()
+	}
+	r, err := p.Page.Board(ctx, &adminv1.BoardRequest{Groups: groups, Polling: req.GetPolling()})
+	if err != nil {
+		return nil, err
+	}
+	return limitToRegion(p, r), nil
+}
+
 // Conflicts implements web.Lists.
 func (p limitedPage) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error) {
 	if err := p.checkSubtree(); err != nil {

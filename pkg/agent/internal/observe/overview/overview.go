@@ -64,6 +64,10 @@ type Overview struct {
 	running *runningPoll
 	// former contains records that were replaced recently. See former_records.go.
 	former lru.Cache[catalog.Ref, []formerRecord]
+
+	boards boardCache
+	// rolloutImages caches the images of the rollouts of release files, by their IDs.
+	rolloutImages lru.Cache[string, []taggedImage]
 }
 
 // New returns the overview of a site.
@@ -72,6 +76,7 @@ func New(deps Deps) *Overview {
 	o.served = newServedCache(o.AskServed)
 	o.running = newRunningPoll(deps.Clusters.Ask)
 	o.former = lru.New[catalog.Ref, []formerRecord](maxFormerRefs)
+	o.rolloutImages = lru.New[string, []taggedImage](maxProductRollouts)
 	return o
 }
 

@@ -19,8 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// maxRunningReplies limits the number of cached replies.
-const maxRunningReplies = 2000
+// maxRunningReplies limits the number of cached replies. A board has one for each image and group.
+const maxRunningReplies = 200_000
 
 // runningAt asks the groups of the given sites which images of a ref's repository run in their clusters. It
 // leaves out the groups that have no clusters. watch means that the user's request is repeated all the time, so
@@ -125,6 +125,8 @@ type runningPoll struct {
 	limiter *rate.Limiter
 	poller  route.Poller
 	replies lru.Cache[runningQuestion, runningReply]
+
+	background backgroundRequests
 }
 
 func newRunningPoll(ask askRunning) *runningPoll {
@@ -132,6 +134,8 @@ func newRunningPoll(ask askRunning) *runningPoll {
 		ask:     ask,
 		limiter: rate.NewLimiter(maxAsksPerSecond, maxAskBurst),
 		replies: lru.New[runningQuestion, runningReply](maxRunningReplies),
+
+		background: backgroundRequests{byGroup: map[string]chan struct{}{}},
 	}
 }
 
@@ -157,7 +161,8 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
 	defer cancel()
 	answers := route.Poll(ctx, &p.poller, groups, siteTimeout, func(ctx context.Context, i int) (runningReply, error) {
-		return p.askGroup(ctx, toAsk[i])
+		replies, err := p.askGroup(ctx, toAsk[i:i+1])
+		return replies[0], err
 	})
 	for i, a := range answers {
 		if !a.Done { // Poll has not waited for this group
@@ -168,28 +173,30 @@ func (p *runningPoll) get(ctx context.Context, questions []runningQuestion, watc
 	return replies
 }
 
-// askGroup asks one group, and caches the reply.
-func (p *runningPoll) askGroup(ctx context.Context, q runningQuestion) (runningReply, error) {
-	subject := &adminv1.RunningSubject{Repository: q.ref.Repository, Tag: q.ref.Tag, Digest: q.digest}
-	answer, err := p.ask(ctx, &adminv1.RunningRequest{
-		Group:    q.group,
-		Subjects: []*adminv1.RunningSubject{subject},
-		Details:  true,
-	})
-
-	reply := runningReply{at: time.Now()}
-	switch {
-	case err == nil:
-		reply.details = answer.GetResults()[0].GetDetails() // one result for the one subject
-	case ctx.Err() != nil:
-		reply.failure = reasons.GroupLate().GetText()
-	default:
-		reply.failure = wording.Of(err)
+// askGroup sends questions to one group. It returns a reply for each, also after an error, and caches these.
+func (p *runningPoll) askGroup(ctx context.Context, questions []runningQuestion) ([]runningReply, error) {
+	req := &adminv1.RunningRequest{Group: questions[0].group, Details: true}
+	for _, q := range questions {
+		req.Subjects = append(req.Subjects, &adminv1.RunningSubject{Repository: q.ref.Repository, Tag: q.ref.Tag, Digest: q.digest})
 	}
+	answer, err := p.ask(ctx, req)
 
-	// If the caller has canceled the request, the failure is not the group's, so it is not cached.
-	if !errors.Is(ctx.Err(), context.Canceled) {
-		p.replies.Add(q, reply)
+	replies := make([]runningReply, len(questions))
+	for i, q := range questions {
+		replies[i].at = time.Now()
+		switch {
+		case err == nil:
+			replies[i].details = answer.GetResults()[i].GetDetails()
+		case ctx.Err() != nil:
+			replies[i].failure = reasons.GroupLate().GetText()
+		default:
+			replies[i].failure = wording.Of(err)
+		}
+
+		// If the caller has canceled the request, the failure is not the group's, so it is not cached.
+		if !errors.Is(ctx.Err(), context.Canceled) {
+			p.replies.Add(q, replies[i])
+		}
 	}
-	return reply, err
+	return replies, err
 }

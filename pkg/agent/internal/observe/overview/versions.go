@@ -101,6 +101,18 @@ func (v *Versions) loadRepository(repository string) {
 	}
 }
 
+// sourceTag returns the tag from which a rollout has promoted an image to a ref, such as the name of a commit. It
+// returns "" if that is not known, or is the ref's own tag.
+func (v *Versions) sourceTag(ref catalog.Ref, digest string) string {
+	for _, item := range v.promotedInto(ref.Repository) {
+		isOtherTag := item.GetSourceTag() != ref.Tag && catalog.IsRelease(item.GetSourceTag())
+		if isOtherTag && item.GetTarget().GetDigest() == digest {
+			return item.GetSourceTag()
+		}
+	}
+	return ""
+}
+
 // promotedInto returns the items that all rollouts have promoted into a repository.
 func (v *Versions) promotedInto(repository string) []*catalogv1.RolloutItem {
 	if v.promoted == nil {

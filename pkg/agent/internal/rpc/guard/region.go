@@ -59,7 +59,7 @@ func (g *Guard) matchesGroupOrAncestor(patterns []string, group string) bool {
 // region instead, that is, for the groups that the caller may view.
 func isAnsweredByRegion(req any) bool {
 	switch r := req.(type) {
-	case *adminv1.DescribeRequest, *adminv1.ImagesRequest, *adminv1.RolloutsRequest, *adminv1.TopRequest:
+	case *adminv1.BoardRequest, *adminv1.DescribeRequest, *adminv1.ImagesRequest, *adminv1.RolloutsRequest, *adminv1.TopRequest:
 		return true
 	case *adminv1.EventsRequest:
 		// Of names the group, site or ref whose events are wanted. Here asks only for this agent's own events.

@@ -66,6 +66,21 @@ func (r *Region) Top() string {
 	return r.groups[0].GetPath()
 }
 
+// Select returns those of the given groups that are in the region. An empty list stands for all groups, so it yields
+// those of the region. ok is false if no group is left.
+func (r *Region) Select(groups []string) (selected []string, ok bool) {
+	if r == nil {
+		return groups, true
+	}
+
+	for _, group := range r.groups {
+		if len(groups) == 0 || slices.Contains(groups, group.GetPath()) {
+			selected = append(selected, group.GetPath())
+		}
+	}
+	return selected, len(selected) > 0
+}
+
 // Has reports whether a group is in the region.
 func (r *Region) Has(group string) bool { return r == nil || r.includes(group) }
 
