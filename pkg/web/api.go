@@ -132,6 +132,7 @@ var fabricDocuments = map[string]func(*http.Request, Fabric) (any, error){
 	"conflicts":     listConflicts,
 	"deletions":     listDeletions,
 	"version":       getVersion,
+	"versions":      getBoard,
 }
 
 func getTree(r *http.Request, f Fabric) (any, error) {

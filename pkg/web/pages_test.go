@@ -87,6 +87,7 @@ func TestPages_Long(t *testing.T) {
 	t.Run("Search", func(t *testing.T) { search(t, b) })
 	t.Run("Fleet", func(t *testing.T) { fleetPages(t, b) })
 	t.Run("FilterSites", func(t *testing.T) { filterSites(t, b) })
+	t.Run("Board", func(t *testing.T) { findCityBehind(t, b) })
 	t.Run("Reconnect", func(t *testing.T) { reconnect(t, b) })
 }
 

@@ -61,6 +61,8 @@ func sourceOf(name string, fabric Fabric) source {
 		return whySource(fabric, site, ref)
 	case kind == "links":
 		return linkSource(fabric, arg)
+	case kind == "versions" && !hasArg:
+		return boardSource(fabric)
 	case kind == "conflicts" && !hasArg:
 		return conflictSource(fabric)
 	case kind == "problems" && !hasArg:

@@ -8,6 +8,7 @@ import { groupName, span, stamp, takeNamesFrom } from "./format.js";
 import { said } from "./sentences.js";
 import { language, speak, t } from "./words.js";
 import { groupPage, sitePage, treePage } from "./pages-tree.js";
+import { boardPage } from "./pages-board.js";
 import { refPage } from "./pages-ref.js";
 import { sitesPage } from "./pages-sites.js";
 import { whyPage } from "./pages-why.js";
@@ -39,6 +40,7 @@ const go = (to) => { location.hash = "#" + encodeURI(to); };
 const routes = [
   [/^\/?$/, () => treePage(live, go), "tree"], [/^\/group\/(.+)$/, (p) => groupPage(live, p, go), "tree"],
   [/^\/sites$/, () => sitesPage(live), "sites"], [/^\/site\/(.+)$/, (n) => sitePage(live, n), "sites"],
+  [/^\/versions$/, () => boardPage(live), "versions"],
   [/^\/images$/, () => imagesPage(live), "images"], [/^\/ref\/(.+)$/, (r) => refPage(live, r, go), "images"],
   [/^\/why\/([^/]+)\/(.+)$/, (site, ref) => whyPage(live, site, ref), "images"],
   [/^\/rollouts$/, () => rolloutsPage(live), "rollouts"], [/^\/rollout\/(.+)$/, (id) => rolloutPage(live, id), "rollouts"],
@@ -103,7 +105,7 @@ function bar() {
   const status = !live.heard ? t("connecting") : live.connected() ? t(on ? "live" : "notlive") : t("stale", span(live.age()));
   swap(top,
     h("a", { class: "brand", href: "#/", "data-key": "brand" }, "fanout"),
-    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("sites", "/sites"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("history", "/history"), tab("events", "/events")),
+    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("sites", "/sites"), tab("versions", "/versions"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("history", "/history"), tab("events", "/events")),
     h("div", { class: "corner" },
       h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site && live.connected() ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
       login && !withKey ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,

@@ -69,6 +69,10 @@ func (a Agent) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.L
 	return client.Call(ctx, a.Client.Links, req)
 }
 
+func (a Agent) Board(ctx context.Context, req *adminv1.BoardRequest) (*adminv1.BoardResponse, error) {
+	return client.Call(ctx, a.Client.Board, req)
+}
+
 func (a Agent) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error) {
 	return client.Call(ctx, a.Client.Conflicts, &adminv1.ConflictsRequest{})
 }
