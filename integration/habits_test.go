@@ -42,6 +42,14 @@ func TestHabits_RegionalOperator(t *testing.T) {
 		return nil
 	})
 
+	push(t, hq, "shop/web:1.0", image(t, 1<<10, 1))
+	eventually(t, "the release ends", func() error {
+		if text, code := run(alice, "promote shop/web:1.0 --as live --yes --wait"); code != 0 {
+			return errors.New(text)
+		}
+		return nil
+	})
+
 	for _, c := range []struct {
 		command        string
 		code           int
@@ -49,6 +57,9 @@ func TestHabits_RegionalOperator(t *testing.T) {
 	}{
 		{"whoami", 0, "User: bob Agent: hq-a of hq ROLE USERS GROUPS OR REPOSITORIES operator bob hq/gd/**", "alice"},
 		{"get sites", 0, "gd-a hq/gd", "hn-a"},
+		{"get versions", 0, "APPLICATION GD shop/web:live 1.0", "HN"},
+		{"get versions shop/web -o json", 0, `"gd-a"`, "hn"},
+		{"get versions shop/api", 1, `no application "shop/api"`, "hn"},
 		{"get site hn-a", 1, `no site "hn-a" is known here`, "hq/hn"},
 		{"describe site gd-a", 0, "Site gd-a", "hn-a"},
 		{"describe site hn-a", 1, "bob is not allowed to view", "hq/hn"},

@@ -34,6 +34,7 @@ var listCommands = map[string]string{
 	"rollout": "rollout list",
 	"site":    "get sites",
 	"node":    "get sites",
+	"version": "get versions",
 	"image":   "images",
 	"event":   "events",
 	"link":    "links",
@@ -42,11 +43,11 @@ var listCommands = map[string]string{
 func (a *app) getCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get [KIND [NAME…]]",
-		Short: "List sites, or print the settings of the fabric as files",
+		Short: "List sites or versions, or print the settings of the fabric as files",
 		Long: `List the settings of the fabric. KIND is groups, budgets, policies, plans or access. With -o yaml,
 print them as "fanoutctl apply" reads them. Only an agent of headquarters has all of them.
 
-"fanoutctl get sites" lists the sites.`,
+"fanoutctl get sites" lists the sites, and "fanoutctl get versions" the version of each application.`,
 		Example:           "  fanoutctl get sites\n  fanoutctl get\n  fanoutctl get -o yaml > fabric.yaml\n  fanoutctl get budget offices -o yaml",
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: fixedCompletion("groups", "budgets", "policies", "plans", "access"),
@@ -72,7 +73,7 @@ print them as "fanoutctl apply" reads them. Only an agent of headquarters has al
 	}
 
 	// Each kind that is no setting is a subcommand, with its own flags and help.
-	cmd.AddCommand(a.getSitesCommand())
+	cmd.AddCommand(a.getSitesCommand(), a.getVersionsCommand())
 	return cmd
 }
 
