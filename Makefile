@@ -137,9 +137,9 @@ sim-shrink: ## find the few actions that the failure of SEED=7 needs, in at most
 	$(FAST) $(GO) run ./internal/testing/sim/seeds shrink $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
-SCENARIOS ?= steady burst release backlog failover rest outage recovery people apply
+SCENARIOS ?= steady burst release backlog failover rest outage recovery people apply board
 .PHONY: sim-scale
-sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest outage recovery people apply"
+sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest outage recovery people apply board"
 	@for scenario in $(SCENARIOS); do \
 		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/testing/sim \
 			-sim.stall=30m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \

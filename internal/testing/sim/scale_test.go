@@ -50,7 +50,7 @@ func TestScale(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			repeat := fmt.Sprintf("make sim-scale SCENARIOS=%s CITIES=%d, with the same SIMFLAGS", name, *scaleCities)
 			simulate(t, 1, repeat, func(s *sim) {
-				if name == "outage" || name == "recovery" || name == "rest" { // they need TLS and signed records
+				if name == "outage" || name == "recovery" || name == "rest" || name == "board" { // they need TLS and signed records
 					s.certificates = 90 * 24 * time.Hour
 				}
 				f(startLargeTree(s))
@@ -67,6 +67,7 @@ func TestScale(t *testing.T) {
 	run("recovery", (*largeTree).recovery)
 	run("people", (*largeTree).people)
 	run("apply", (*largeTree).apply)
+	run("board", (*largeTree).board)
 }
 
 // largeTree is a run that notes when each site shows each tag.
