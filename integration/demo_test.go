@@ -152,13 +152,16 @@ func TestDemoTellsItsStory_Long(t *testing.T) {
 	d.says(t, "9 of 9 registries serve 1.0.", "$ fanoutctl --context demo why demo/hello:1.2 shenzhen", "unreachable",
 		"8 of 9 registries serve 1.2. Shenzhen's registry still serves 1.1.", "9 of 9 registries serve 1.2.",
 		"A loop plays Shenzhen's cluster", "wave canary: failed", "wave guangdong: skipped",
-		`Nobody had to act. 9 of 9 registries serve 1.2 as "stable".`)
+		`Nobody had to act. 9 of 9 registries serve 1.2 as "stable".`,
+		"2.0,2.1 (rollout)", "demo/pay:stable: clusters run 3.4 (healthy)")
 	for line := range strings.Lines(d.said) {
 		line = strings.TrimSuffix(line, "\n")
 		if pb.CellCount(line) > 80 && !strings.Contains(line, home) && !strings.Contains(line, binaries) || strings.Contains(line, "\x1b") {
 			t.Errorf("this line does not suit a file of 80 columns: %q", line)
 		}
 	}
+
+	t.Run("board", d.requireBoard)
 
 	// An overloaded machine may make no delta in time. The story must then say so.
 	program := filepath.Join(binaries, "fanoutctl")

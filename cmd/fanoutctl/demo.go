@@ -23,9 +23,9 @@ func (a *app) demoCommand() *cobra.Command {
 three at headquarters, two provinces and four cities.
 
 On a terminal, the demo first tells a story of about two minutes: a push, an
-update as a delta, a broken link, a release in waves, and one that crashes at
-its canary. If the output is not a terminal, it only delivers a sample image,
-unless you set --story.
+update as a delta, a broken link, a release in waves, one that crashes at its
+canary, and which version runs where. If the output is not a terminal, it only
+delivers a sample image, unless you set --story.
 
 The sites then keep running, and --context demo reaches them. If you have a
 context of that name, the demo uses another. Your current context stays.

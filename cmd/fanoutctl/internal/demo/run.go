@@ -29,7 +29,7 @@ type Options struct {
 	Dir string
 	// Version is the version that the agents report.
 	Version string
-	// Story selects the whole story, a guided tour in five chapters. If it is false, the demo only delivers
+	// Story selects the whole story, a guided tour in six chapters. If it is false, the demo only delivers
 	// the sample image.
 	Story bool
 

@@ -55,6 +55,33 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 	if err != nil {
 		return 0, err
 	}
+	return pushImage(ctx, client, repository, tag(version), layer, diffID)
+}
+
+// pushStub pushes an image that has only one small file. It stands for a further application.
+func pushStub(ctx context.Context, client *registry.Client, repo, tagName string) error {
+	var packed bytes.Buffer
+	tarWriter := tar.NewWriter(&packed)
+	if err := errors.Join(addFile(tarWriter, "version", []byte(repo+":"+tagName), time.Time{}), tarWriter.Close()); err != nil {
+		return err
+	}
+
+	var zipped bytes.Buffer
+	gzipWriter := gzip.NewWriter(&zipped)
+	_, err := gzipWriter.Write(packed.Bytes())
+	if err := errors.Join(err, gzipWriter.Close()); err != nil {
+		return err
+	}
+
+	_, err = pushImage(ctx, client, repo, tagName, zipped.Bytes(), digest.FromBytes(packed.Bytes()))
+	return err
+}
+
+// pushImage pushes an image with one layer, and returns the total size of its blobs. diffID is the digest of the
+// uncompressed layer.
+func pushImage(
+	ctx context.Context, client *registry.Client, repo, tagName string, layer []byte, diffID digest.Digest,
+) (size int64, err error) {
 	config, err := json.Marshal(v1.Image{
 		Platform: v1.Platform{OS: "linux", Architecture: "amd64"},
 		RootFS:   v1.RootFS{Type: "layers", DiffIDs: []digest.Digest{diffID}},
@@ -63,11 +90,11 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 		return 0, err
 	}
 
-	configDesc, err := pushBlob(ctx, client, v1.MediaTypeImageConfig, config)
+	configDesc, err := pushBlob(ctx, client, repo, v1.MediaTypeImageConfig, config)
 	if err != nil {
 		return 0, err
 	}
-	layerDesc, err := pushBlob(ctx, client, v1.MediaTypeImageLayerGzip, layer)
+	layerDesc, err := pushBlob(ctx, client, repo, v1.MediaTypeImageLayerGzip, layer)
 	if err != nil {
 		return 0, err
 	}
@@ -83,13 +110,13 @@ func pushSample(ctx context.Context, client *registry.Client, version int) (size
 		return 0, err
 	}
 	m := registry.Manifest{MediaType: manifest.MediaType, Digest: digest.FromBytes(raw).String(), Content: raw}
-	return configDesc.Size + layerDesc.Size, client.PutManifest(ctx, repository, tag(version), m)
+	return configDesc.Size + layerDesc.Size, client.PutManifest(ctx, repo, tagName, m)
 }
 
-// pushBlob uploads a blob to the sample's repository, and returns its descriptor.
-func pushBlob(ctx context.Context, client *registry.Client, mediaType string, blob []byte) (v1.Descriptor, error) {
+// pushBlob uploads a blob to a repository, and returns its descriptor.
+func pushBlob(ctx context.Context, client *registry.Client, repo, mediaType string, blob []byte) (v1.Descriptor, error) {
 	desc := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
-	_, err := client.PushBlob(ctx, repository, desc.Digest.String(), memoryBlob(blob))
+	_, err := client.PushBlob(ctx, repo, desc.Digest.String(), memoryBlob(blob))
 	return desc, err
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// This file is the script of the story, the demo's guided tour in five chapters. It pushes versions of one
+// This file is the script of the story, the demo's guided tour in six chapters. It pushes versions of one
 // sample image, and numbers them from 0. For example, push(2) pushes version 2, tag(2) is "1.2", and ref(2) is
 // "demo/hello:1.2".
 //
@@ -25,8 +25,7 @@ import (
 // linkRate is the bandwidth limit of each link during the story.
 const linkRate = "4 Mbit/s"
 
-// settings are the documents that the story applies at headquarters: a budget for all links, and a plan with
-// three waves.
+// settings are the documents that the story applies at headquarters: a budget for all links, and two plans.
 const settings = `apiVersion: fanout/v1
 kind: Budget
 metadata: {name: slow}
@@ -41,6 +40,15 @@ spec:
   - {name: canary, groups: [hq/guangdong/shenzhen], await: healthy, soak: 3s}
   - {name: guangdong, groups: [hq/guangdong, hq/guangdong/foshan], soak: 3s}
   - {name: rest, groups: ['**']}
+---
+apiVersion: fanout/v1
+kind: Plan
+metadata: {name: approved}
+spec:
+  defaults: {maxConcurrent: 100%}
+  waves:
+  - {name: canary, groups: [hq/guangdong/shenzhen]}
+  - {name: rest, groups: ['**'], gates: {before: [{approval: {}}]}}
 `
 
 // runStory runs the part of the demo that the user sees. It waits for the agents, plays the chapters of the
@@ -83,6 +91,7 @@ func (s *stage) showChapters() {
 	s.showUpdate()
 	s.showOutage()
 	s.showReleases()
+	s.showBoard()
 
 	s.runQuietly("budget", "delete", "slow")
 	s.chapter("Your turn")
