@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -67,20 +68,28 @@ func (s *site) waitBoard(want ...string) (doc board.Board) {
 	return doc
 }
 
-// requireEntry checks the entry of a site in the first row of a board.
-func requireEntry(t *testing.T, doc board.Board, site, want string) {
-	t.Helper()
-	got := "none"
-	for _, cell := range doc.Applications[0].Cells {
-		for _, e := range cell.Entries {
-			if slices.Contains(e.Sites, site) {
-				got = fmt.Sprintf("%s: %s, wants %s, next %s", e.State, e.Version, e.Want, e.Next)
+// waitEntry waits for the entry of a site in the first row of the board.
+func (s *site) waitEntry(site, want string) {
+	s.t.Helper()
+	eventually(s.t, "the entry of "+site, func() error {
+		doc, err := s.board(&adminv1.BoardRequest{})
+		if err != nil {
+			return err
+		}
+
+		got := "none"
+		for _, cell := range doc.Applications[0].Cells {
+			for _, e := range cell.Entries {
+				if slices.Contains(e.Sites, site) {
+					got = fmt.Sprintf("%s: %s, wants %s, next %s", e.State, e.Version, e.Want, e.Next)
+				}
 			}
 		}
-	}
-	if got != want {
-		t.Errorf("%s has %q, want %q", site, got, want)
-	}
+		if got != want {
+			return fmt.Errorf("it is %q, want %q", got, want)
+		}
+		return nil
+	})
 }
 
 func TestBoard_FollowsARelease(t *testing.T) { inWorld(t, testBoardFollowsARelease) }
@@ -94,9 +103,9 @@ func testBoardFollowsARelease(t *testing.T) {
 	b.hq.push("prod/web:1.1", image(100, 1))
 	rollout := b.hq.promote("prod/web:1.1", "live", "{name: canary, groups: [hq/gd/sz]}",
 		"{name: rest, groups: ['**'], gates: {before: [{approval: {}}]}}")
-	doc := b.hq.waitBoard("prod/web:live hq=1.0[rollout] hq/gd=1.0,1.1[rollout mixed] hq/hn=1.0[rollout]")
-	requireEntry(t, doc, "sz", "delivered: 1.1, wants 1.1, next ")
-	requireEntry(t, doc, "fs", "delivered: 1.0, wants 1.0, next 1.1")
+	b.hq.waitBoard("prod/web:live hq=1.0[rollout] hq/gd=1.0,1.1[rollout mixed] hq/hn=1.0[rollout]")
+	b.hq.waitEntry("sz", "delivered: 1.1, wants 1.1, next ")
+	b.hq.waitEntry("fs", "delivered: 1.0, wants 1.0, next 1.1")
 	b.gd.waitBoard("prod/web:live hq/gd=1.0[rollout] hq/gd/fs=1.0[rollout] hq/gd/sz=1.1")
 
 	rollout.steer(catalog.SteerRollback)
@@ -118,16 +127,16 @@ func testBoardBehindAndSilent(t *testing.T) {
 	b.hq.push("app/web:1.1", next)
 	b.hq.push("app/web:live", next)
 
-	doc := b.hq.waitBoard("app/web:live hq=1.1 hq/gd=1.1,1.0[behind mixed] hq/hn=[unknown]")
-	requireEntry(t, doc, "fs", "held: 1.0, wants 1.1, next ")
-	requireEntry(t, doc, "hn", "unknown: 1.0, wants 1.1, next ")
+	b.hq.waitBoard("app/web:live hq=1.1 hq/gd=1.1,1.0[behind mixed] hq/hn=[unknown]")
+	b.hq.waitEntry("fs", "held: 1.0, wants 1.1, next ")
+	b.hq.waitEntry("hn", "unknown: 1.0, wants 1.1, next ")
 
 	// The province still answers for its region.
 	b.hq.stop()
 	eventually(t, "the province is cut off", func() error {
-		doc = b.gd.waitBoard("app/web:live hq/gd=1.1 hq/gd/fs=1.0[behind] hq/gd/sz=1.1")
+		doc := b.gd.waitBoard("app/web:live hq/gd=1.1 hq/gd/fs=1.0[behind] hq/gd/sz=1.1")
 		if doc.CutOff == nil {
-			return fmt.Errorf("it does not say so")
+			return errors.New("it does not say so")
 		}
 		return nil
 	})
