@@ -6,16 +6,13 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/names/rolloutid"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-const (
-	// rolloutIDLength is the number of characters in the ID of a rollout.
-	rolloutIDLength = 10
-	// minIDPrefixLength is the minimum length of a prefix that may be written in place of an ID.
-	minIDPrefixLength = 3
-)
+// minIDPrefixLength is the minimum length of a prefix that may be written in place of an ID.
+const minIDPrefixLength = 3
 
 // withRollout is withClient for a command about one rollout. It resolves name with resolveRolloutID, and
 // passes the ID to f.
@@ -34,7 +31,7 @@ func (a *app) withRollout(ctx context.Context, name string, f func(ctx context.C
 // is returned unchanged, and the agent then rejects it.
 func resolveRolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
 	isRef := strings.ContainsAny(name, ":/")
-	mayBePrefix := len(name) >= minIDPrefixLength && len(name) < rolloutIDLength
+	mayBePrefix := len(name) >= minIDPrefixLength && len(name) < rolloutid.Length
 	if !isRef && !mayBePrefix {
 		// name is a whole ID, or is too short for a prefix. The agent checks it.
 		return name, nil

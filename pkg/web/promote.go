@@ -1,7 +1,6 @@
 package web
 
 import (
-	"crypto/rand"
 	"net/http"
 	"net/url"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/names/rolloutid"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -19,9 +19,6 @@ import (
 // The page promotes an image with two requests, as "fanoutctl promote" does. The first is a dry run. Its answer has the
 // preview, and the form for the second request. That form names the previewed digest, so a later push to the tag changes
 // nothing. It also has the ID of the new rollout, so it starts only one rollout, however often it is sent.
-
-// rolloutIDLength is the length that StartRolloutRequest.rollout_id requires.
-const rolloutIDLength = 10
 
 // promotionDocument is the answer to the verbs "preview" and "promote".
 type promotionDocument struct {
@@ -106,7 +103,7 @@ func promotionOf(req *adminv1.StartRolloutRequest, resp *adminv1.StartRolloutRes
 		"ref":  strings.Join(refs, " "),
 		"as":   req.GetAs(),
 		"plan": req.GetStoredPlan(),
-		"id":   strings.ToLower(rand.Text()[:rolloutIDLength]),
+		"id":   rolloutid.New(),
 	}
 	return doc
 }

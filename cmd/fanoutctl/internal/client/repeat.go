@@ -1,19 +1,15 @@
 package client
 
 import (
-	"crypto/rand"
 	"path"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/names/rolloutid"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// rolloutIDLength is the length that StartRolloutRequest.rollout_id requires.
-const rolloutIDLength = 10
 
 // isAboutOneAgent reports whether a request is about the agent that receives it, rather than about its group.
 // Such a request never fails over, since it would mean something else at another member.
@@ -88,7 +84,7 @@ func withRolloutID(req any) any {
 		return req
 	}
 	start = proto.CloneOf(start)
-	start.RolloutId = strings.ToLower(rand.Text()[:rolloutIDLength])
+	start.RolloutId = rolloutid.New()
 	return start
 }
 

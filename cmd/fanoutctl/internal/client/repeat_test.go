@@ -3,6 +3,7 @@ package client
 import (
 	"testing"
 
+	"github.com/fanout-io/fanout/internal/names/rolloutid"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -15,7 +16,7 @@ func TestWithRolloutID(t *testing.T) {
 	if id := idOf(&adminv1.StartRolloutRequest{RolloutId: "abcdefghij"}); id != "abcdefghij" {
 		t.Errorf("the caller's ID became %q", id)
 	}
-	if id := idOf(&adminv1.StartRolloutRequest{}); len(id) != rolloutIDLength {
+	if id := idOf(&adminv1.StartRolloutRequest{}); !rolloutid.Valid(id) {
 		t.Errorf("a request without an ID got %q", id)
 	}
 }

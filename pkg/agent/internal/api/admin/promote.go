@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/names/rolloutid"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -26,12 +26,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
-)
-
-// The ID of a rollout consists of rolloutIDLength characters from rolloutIDAlphabet.
-const (
-	rolloutIDLength   = 10
-	rolloutIDAlphabet = "abcdefghijklmnopqrstuvwxyz234567"
 )
 
 // StartRollout promotes images: it starts a rollout, which moves their tags wave by wave. For a dry run, it
@@ -52,9 +46,8 @@ func (s *RolloutHandlers) startUnlessStarted(
 	if id == "" || req.GetDryRun() {
 		return s.startRollout(ctx, req, actor)
 	}
-	hasOtherCharacters := strings.Trim(id, rolloutIDAlphabet) != ""
-	if len(id) != rolloutIDLength || hasOtherCharacters {
-		return nil, status.Errorf(codes.InvalidArgument, "rollout_id must have %d characters from a-z and 2-7", rolloutIDLength)
+	if !rolloutid.Valid(id) {
+		return nil, status.Errorf(codes.InvalidArgument, "rollout_id must have %d characters from a-z and 2-7", rolloutid.Length)
 	}
 
 	existing, err := s.Node.Catalog().FindRollout(id)
@@ -229,7 +222,7 @@ func (s *RolloutHandlers) startNewRollout(
 func (s *RolloutHandlers) newStartChange(
 	req *adminv1.StartRolloutRequest, plan *catalogv1.Plan, items, unchanged []*catalogv1.RolloutItem,
 ) *catalogv1.StartRollout {
-	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
+	id := cmp.Or(req.GetRolloutId(), rolloutid.New())
 	start := &catalogv1.StartRollout{
 		Rollout: &catalogv1.Rollout{
 			Id:        id,
