@@ -18,7 +18,7 @@ var gridRoutes = []string{
 	"GET /healthz", "GET /readyz", "GET /metrics", "GET /", "GET /{$}", "GET /assets/{name}",
 	"GET /api/v1/conflicts", "GET /api/v1/deletions", "GET /api/v1/events", "GET /api/v1/images", "GET /api/v1/pending",
 	"GET /api/v1/rollouts", "GET /api/v1/rollouts/{id}", "GET /api/v1/rollouts/{id}/actions", "POST /api/v1/rollouts/{id}/{verb}",
-	"GET /api/v1/actions", "POST /api/v1/actions/{verb}", "GET /api/v1/plans",
+	"GET /api/v1/actions", "POST /api/v1/actions/{verb}", "GET /api/v1/plans", "GET /api/v1/versions",
 	"GET /api/v1/links", "GET /api/v1/session", "GET /api/v1/tree", "GET /api/v1/version", "GET /api/v1/watch", "GET /api/v1/where", "GET /api/v1/why",
 	"POST /api/", "POST /api/v1/tree", "POST /healthz", "POST /hooks/harbor", "POST /hooks/distribution",
 	"GET /login", "GET /login/callback", "POST /logout",

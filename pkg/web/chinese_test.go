@@ -110,7 +110,7 @@ func (s *script) call(function string, documents ...any) (texts []string) {
 // others are the words of registries, of people and of tests in the stored answers. The page quotes them.
 var others = []string{
 	"Failed to process request due to 'app:1' configured as immutable", "the resource is being changed",
-	"current image with 2 vulnerabilities",
+	"current image with 2 vulnerabilities", "no signatures found", "it did not finish within 1m0s",
 	"Go back to an earlier version", "Damaged files", // sections of the manual
 	"the fair", "page 7 already freed", "it is stale", "it says why", "add it", "give it", "look above", "start it", "look at it",
 }
