@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Sites is the document of `get sites`. It has the sites of a Tree as a flat list.
-type Sites struct {
+// siteList is the document of `get sites`. It has the sites of a Tree as a flat list.
+type siteList struct {
 	SchemaVersion int          `json:"schemaVersion"`
 	AsOf          *time.Time   `json:"asOf,omitempty"`
 	Items         []listedSite `json:"items"`
@@ -27,8 +27,8 @@ type listedSite struct {
 
 // Sites returns the sites that have one of the names, or all sites if there are no names. They are in the order of
 // the tree. Of the options, only Wide applies.
-func (p Picture) Sites(names ...string) Sites {
-	doc := Sites{
+func (p Picture) Sites(names ...string) siteList {
+	doc := siteList{
 		SchemaVersion: SchemaVersion,
 		AsOf:          p.AsOf,
 		Items:         []listedSite{},
@@ -48,7 +48,7 @@ func (p Picture) Sites(names ...string) Sites {
 
 // Text returns a table with one row for each site, followed by warnings if it may be incomplete. The first three
 // columns have one word each, so that scripts can cut them.
-func (d Sites) Text(s Style) string {
+func (d siteList) Text(s Style) string {
 	columns := Picture{Tree: Tree{AsOf: d.AsOf}, Wide: d.wide}
 	head := append([]string{"NAME", "GROUP"}, columns.statusHeadings()...)
 

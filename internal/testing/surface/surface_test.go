@@ -70,7 +70,7 @@ var documents = map[string]any{
 	"release diff":                      view.ReleaseDiff{},
 	"rollout list":                      view.Rollouts{},
 	"rollout show":                      view.Rollout{},
-	"get sites":                         view.Sites{},
+	"get sites":                         view.Picture{}.Sites(),
 	"seed export, seed import":          view.Seed{},
 	"savings":                           view.Savings{},
 	"shadow report":                     view.ShadowReport{},
