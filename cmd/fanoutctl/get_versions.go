@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -14,17 +13,12 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/board"
 	"github.com/fanout-io/fanout/internal/text/advice"
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// boardInterval is how often --watch requests the versions.
-const boardInterval = 2 * time.Second
-
 func (a *app) getVersionsCommand() *cobra.Command {
-	var watch bool
-	cmd := &cobra.Command{
+	return &cobra.Command{
 		Use:   "versions [APPLICATION…]",
 		Short: "Show which version of each application each region has",
 		Long: `Show the version that the sites of each region serve, for each promoted tag and for each product of
@@ -39,40 +33,38 @@ is only seconds old. If you may view only your own region, you see that region.`
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, names []string) error {
-			return a.streamDocuments(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(document) error) error {
-				for {
-					doc, err := fetchBoard(ctx, c, names, watch)
-					if err != nil {
-						return err
-					}
-					if err := show(doc); err != nil || !watch {
-						return err
-					}
-					if err := wait.For(ctx, boardInterval); err != nil {
-						return err
-					}
-				}
+			return a.withClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				return a.printBoard(ctx, c, names)
 			})
 		},
 	}
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep running and show changes")
-	return cmd
 }
 
-// fetchBoard returns the versions of the named applications, or of all if there are no names.
-func fetchBoard(ctx context.Context, c *client.Client, names []string, isPolling bool) (document, error) {
-	resp, err := client.Call(ctx, c.Board, &adminv1.BoardRequest{Polling: isPolling})
+// printBoard prints the versions of the named applications, or of all if there are no names.
+func (a *app) printBoard(ctx context.Context, c *client.Client, names []string) error {
+	resp, err := client.Call(ctx, c.Board, &adminv1.BoardRequest{})
 	if status.Code(err) == codes.Unimplemented {
-		return nil, &advice.Error{
+		return &advice.Error{
 			What: "the agent, or the leader of its group, is too old to list versions",
 			Hint: "Upgrade it. For one tag, run: fanoutctl where REF",
 		}
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	doc := board.Of(resp, view.SchemaVersion)
+	doc, err := selectApplications(board.Of(resp, view.SchemaVersion), names)
+	if err != nil {
+		return err
+	}
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	return client.PartialAnswerError(resp.GetNoRoot())
+}
+
+// selectApplications returns the sites of the named applications, or the whole board if there are no names.
+func selectApplications(doc board.Board, names []string) (document, error) {
 	if len(names) == 0 {
 		return boardtext.Overview{Board: doc}, nil
 	}

@@ -72,9 +72,9 @@ const (
 	Behind Mark = "behind"
 	// Clusters means that a cluster runs another version, or that the version fails there.
 	Clusters Mark = "clusters"
-	// Unknown means that a site or a cluster is silent.
+	// Unknown means that a site or a cluster is silent, or that a group has not answered about its clusters.
 	Unknown Mark = "unknown"
-	// Rollout means that a rollout has not finished.
+	// Rollout means that a rollout has not finished, or has left its version behind.
 	Rollout Mark = "rollout"
 	// Mixed means that the sites serve different versions.
 	Mixed Mark = "mixed"
@@ -92,6 +92,7 @@ type Entry struct {
 	Behind  bool     `json:"behind,omitempty"`
 	Rollout string   `json:"rollout,omitempty"`
 	Next    string   `json:"next,omitempty"`
+	Phase   string   `json:"phase,omitempty"`
 	Sites   []string `json:"sites"`
 }
 
@@ -103,5 +104,5 @@ type Cluster struct {
 	State   string `json:"state"`
 }
 
-// IsSilent reports whether the last report of the cluster has expired.
+// IsSilent reports whether the last report of the cluster has expired, or its group has not answered.
 func (c Cluster) IsSilent() bool { return c.State == running.Unknown }

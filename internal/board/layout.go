@@ -146,6 +146,7 @@ func entryOf(entry *adminv1.BoardEntry, sites []string) Entry {
 		Behind:   isBehind(entry),
 		Rollout:  entry.GetRollout(),
 		Next:     entry.GetNext(),
+		Phase:    entry.GetPhase(),
 		Sites:    sites,
 	}
 }
@@ -171,13 +172,16 @@ func servedVersions(entries []Entry) []string {
 // marksOf returns the marks of a cell that has its entries, its clusters and its versions.
 func (l layout) marksOf(cell Cell) []Mark {
 	has := map[Mark]bool{Mixed: len(cell.Versions) > 1}
-	hasSilentClusters := func(site string) bool { return l.groupOf[site].GetError() != "" }
+	hasSilentClusters := func(site string) bool {
+		group := l.groupOf[site]
+		return group.GetHasClusters() && group.GetClustersAsOf() == nil
+	}
 
 	for _, entry := range cell.Entries {
 		state := states.Ref(entry.State)
 		has[Unknown] = has[Unknown] || state == states.Unknown || slices.ContainsFunc(entry.Sites, hasSilentClusters)
 		has[Behind] = has[Behind] || entry.Behind
-		has[Rollout] = has[Rollout] || entry.Rollout != ""
+		has[Rollout] = has[Rollout] || entry.Phase != ""
 		has[Mixed] = has[Mixed] || entry.Modified
 	}
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/internal/board"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -34,6 +36,24 @@ func (b boardTree) release(ref, as string) string {
 	digest := b.hq.push(ref, image(100, 1))
 	b.hq.promote(ref, as, everywhere).waitEnded(catalog.RolloutSucceeded)
 	return digest
+}
+
+// apply releases a version of the product "shop" in one wave.
+func (b boardTree) apply(version, wave string, refs ...string) startedRollout {
+	b.hq.t.Helper()
+	file := &catalogv1.ReleaseFile{Name: "shop", Version: version, Sha256: fmt.Sprintf("%x", sha256.Sum256([]byte(version)))}
+	plan := fmt.Sprintf("{apiVersion: fanout/v1, kind: Release, metadata: {name: shop}, spec: {version: %q, refs: [%s], plan: {waves: [%s]}}}",
+		version, strings.Join(refs, ", "), wave)
+	req := &adminv1.StartRolloutRequest{Refs: refs, As: "live", Release: file, Plan: []byte(plan), PlanName: "shop.yaml"}
+
+	var rollout startedRollout
+	eventually(b.hq.t, "the release starts", func() error {
+		got, err := b.hq.admin.StartRollout(b.hq.t.Context(), req)
+		rollout = startedRollout{b.hq, got.GetRollout().GetId()}
+		return err
+	})
+	rollout.waitEnded(catalog.RolloutSucceeded)
+	return rollout
 }
 
 func (s *site) board(req *adminv1.BoardRequest) (board.Board, error) {
@@ -82,6 +102,9 @@ func (s *site) waitEntry(site, want string) {
 			for _, e := range cell.Entries {
 				if slices.Contains(e.Sites, site) {
 					got = fmt.Sprintf("%s: %s, wants %s, next %s", e.State, e.Version, e.Want, e.Next)
+					if e.Phase != "" {
+						got += " (" + e.Phase + ")"
+					}
 				}
 			}
 		}
@@ -105,8 +128,16 @@ func testBoardFollowsARelease(t *testing.T) {
 		"{name: rest, groups: ['**'], gates: {before: [{approval: {}}]}}")
 	b.hq.waitBoard("prod/web:live hq=1.0[rollout] hq/gd=1.0,1.1[rollout mixed] hq/hn=1.0[rollout]")
 	b.hq.waitEntry("sz", "delivered: 1.1, wants 1.1, next ")
-	b.hq.waitEntry("fs", "delivered: 1.0, wants 1.0, next 1.1")
-	b.gd.waitBoard("prod/web:live hq/gd=1.0[rollout] hq/gd/fs=1.0[rollout] hq/gd/sz=1.1")
+	b.hq.waitEntry("fs", "delivered: 1.0, wants 1.0, next 1.1 (awaiting-approval)")
+
+	// The province does not know whether the rollout goes on.
+	b.gd.waitBoard("prod/web:live hq/gd=1.0 hq/gd/fs=1.0 hq/gd/sz=1.1")
+	b.gd.waitEntry("fs", "delivered: 1.0, wants 1.0, next 1.1")
+
+	// An aborted rollout marks the groups that keep its version.
+	rollout.steer(catalog.SteerAbort)
+	b.hq.waitBoard("prod/web:live hq=1.0 hq/gd=1.0,1.1[rollout mixed] hq/hn=1.0")
+	b.hq.waitEntry("sz", "delivered: 1.1, wants 1.1, next 1.1 (aborted)")
 
 	rollout.steer(catalog.SteerRollback)
 	b.hq.waitBoard("prod/web:live hq=1.0 hq/gd=1.0 hq/hn=1.0")
@@ -146,22 +177,11 @@ func TestBoard_KindsOfApplications(t *testing.T) { inWorld(t, testBoardKindsOfAp
 
 func testBoardKindsOfApplications(t *testing.T) {
 	b := startBoardTree(t)
-	apply := func(version string, refs ...string) {
-		t.Helper()
-		file := &catalogv1.ReleaseFile{Name: "shop", Version: version, Sha256: strings.Repeat(version[len(version)-1:], 64)}
-		eventually(t, "the release starts", func() error {
-			got, err := b.hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs, As: "live", Release: file})
-			if err == nil {
-				startedRollout{b.hq, got.GetRollout().GetId()}.waitEnded(catalog.RolloutSucceeded)
-			}
-			return err
-		})
-	}
 	for _, ref := range []string{"prod/api:1", "prod/web:1", "prod/web:2"} {
 		b.hq.push(ref, image(100, 1))
 	}
-	apply("2027.1", "prod/api:1", "prod/web:1")
-	apply("2027.2", "prod/api:1", "prod/web:2")
+	b.apply("2027.1", everywhere, "prod/api:1", "prod/web:1")
+	b.apply("2027.2", everywhere, "prod/api:1", "prod/web:2")
 
 	// Promoted versions share a row, and a commit names an image without a version.
 	b.release("prod/db:14.1", "")
@@ -180,6 +200,104 @@ func testBoardKindsOfApplications(t *testing.T) {
 		"prod/api:live hq=1.0.1 hq/gd=1.0.1 hq/hn=1.0.1",
 		"prod/db hq=14.2 hq/gd=14.1 hq/hn=14.2",
 		"shop hq=2027.2[mixed] hq/gd=2027.2[mixed] hq/hn=2027.2[mixed]")
+}
+
+func TestBoard_ProductOnlyWhereItWasReleased(t *testing.T) {
+	inWorld(t, testBoardProductOnlyWhereItWasReleased)
+}
+
+func testBoardProductOnlyWhereItWasReleased(t *testing.T) {
+	b := startBoardTree(t)
+	const north, south = "{name: all, groups: [hq]}", "{name: all, groups: [hq/hn]}"
+	for _, ref := range []string{"prod/proxy:1", "prod/web:1", "prod/web:2", "prod/old:1"} {
+		b.hq.push(ref, image(100, 1))
+	}
+
+	// All groups have one of the images, but not the product.
+	b.hq.promote("prod/proxy:1", "live", everywhere).waitEnded(catalog.RolloutSucceeded)
+	b.apply("1", south, "prod/proxy:1", "prod/web:1")
+	b.hq.waitBoard("shop hq/hn=1")
+
+	// A group keeps its version, however many others the rest get. Equal images don't give it their names.
+	for i := range 11 {
+		b.apply(fmt.Sprint("2.", i), north, "prod/proxy:1", "prod/web:1", "prod/old:1")
+	}
+	b.hq.waitBoard("shop hq=2.10 hq/hn=1")
+
+	// An image that has left the product gets its own row.
+	b.apply("3", everywhere, "prod/proxy:1", "prod/web:2")
+	const old = "prod/old:live hq=1"
+	b.hq.waitBoard(old, "shop hq=3 hq/gd=3 hq/hn=3")
+
+	b.hq.push("prod/web:3", image(100, 1))
+	b.apply("4", everywhere, "prod/proxy:1", "prod/web:3").steer(catalog.SteerRollback)
+	b.hq.waitBoard(old, "shop hq=3 hq/gd=3 hq/hn=3")
+}
+
+func TestBoard_ImagesWithOneName(t *testing.T) { inWorld(t, testBoardImagesWithOneName) }
+
+func testBoardImagesWithOneName(t *testing.T) {
+	b := startBoardTree(t)
+	const south = "{name: all, groups: [hq, hq/hn]}"
+	short := func(digest string) string { return digest[len("sha256:"):][:12] }
+
+	db := b.release("prod/db:14.1", "")
+	b.hq.push("prod/db:14.1", image(100, 1))
+	b.hq.promote("prod/db:14.1", "", south).waitEnded(catalog.RolloutSucceeded)
+
+	web := b.release("prod/web:main", "live")
+	b.hq.push("prod/web:main", image(100, 1))
+	b.hq.promote("prod/web:main", "live", south).waitEnded(catalog.RolloutSucceeded)
+
+	b.hq.waitBoard(
+		"prod/db hq=14.1 hq/gd=14.1@"+short(db)+" hq/hn=14.1",
+		"prod/web:live hq=main hq/gd=main@"+short(web)+" hq/hn=main")
+}
+
+func TestBoard_ClustersWithTwoChannels(t *testing.T) { inWorld(t, testBoardClustersWithTwoChannels) }
+
+func testBoardClustersWithTwoChannels(t *testing.T) {
+	b := startBoardTree(t)
+	old := b.release("prod/web:0.9", "live")
+	live := b.release("prod/web:1.0", "live")
+	canary := b.release("prod/web:1.1", "canary")
+	const canaryRow = "prod/web:canary hq=1.1 hq/gd=1.1 hq/hn=1.1"
+
+	workload := func(name, tag, digest string, role catalogv1.WorkloadRole) *adminv1.ReportedImage {
+		return &adminv1.ReportedImage{Workload: name, Name: "prod/web:" + tag, Digest: digest, State: "healthy", Role: role}
+	}
+	cluster := b.sz.playCluster("shop", canary)
+	b.hq.waitBoard(canaryRow, "prod/web:live hq=1.0 hq/gd=1.0[clusters] hq/hn=1.0")
+
+	// Each Deployment has the image of its tag, and the old image belongs to a Job that has ended.
+	cluster.images.Store(&[]*adminv1.ReportedImage{
+		workload("Deployment web", "live", live, running.Service),
+		workload("Deployment canary", "canary", canary, running.Service),
+		workload("Job migrate", "live", old, running.Job),
+	})
+	b.hq.waitBoard(canaryRow, "prod/web:live hq=1.0 hq/gd=1.0 hq/hn=1.0")
+}
+
+func TestBoard_OldReplyIsNoAnswer(t *testing.T) { inWorld(t, testBoardOldReplyIsNoAnswer) }
+
+func testBoardOldReplyIsNoAnswer(t *testing.T) {
+	b := startBoardTree(t)
+	b.sz.playCluster("shop", b.release("prod/web:1.0", "live"))
+	eventually(t, "the city has answered", func() error {
+		if doc := b.hq.waitBoard("prod/web:live hq=1.0 hq/gd=1.0 hq/hn=1.0"); doc.Columns[1].Groups[2].ClustersAsOf == nil {
+			return errors.New("it has not")
+		}
+		return nil
+	})
+	time.Sleep(10 * time.Minute)
+
+	// The city still counts as reachable, but no new answer can arrive.
+	b.gd.linkTo(b.sz).Cut()
+	doc, err := b.hq.board(&adminv1.BoardRequest{Polling: true})
+	must(t, err)
+	if marks := doc.Applications[0].Cells[1].Marks; !slices.Contains(marks, board.Unknown) {
+		t.Errorf("the marks are %v, although the last answer is ten minutes old", marks)
+	}
 }
 
 func TestBoard_Clusters(t *testing.T) { inWorld(t, testBoardClusters) }

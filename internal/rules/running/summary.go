@@ -354,16 +354,48 @@ func (c Cluster) stateAfterRollback(entries []Image, subject Subject) (combined 
 	return combined
 }
 
-// maxDetails is the maximum number of results that Details returns.
-const maxDetails = 100
+const (
+	// maxDetails is the maximum number of results that Details returns.
+	maxDetails = 100
+	// maxTags is the maximum number of tags in one of these results.
+	maxTags = 10
+)
 
 // Details returns the state of each image of the subject's repository at each cluster, the worst first.
 func Details(clusters []Cluster, subject Subject) (all []*catalogv1.Running) {
 	for _, c := range clusters {
-		all = append(all, sortedStates(c.statesByDigest(subject))...)
+		states := c.statesByDigest(subject)
+		c.addUses(states, subject)
+		all = append(all, sortedStates(states)...)
 	}
 	slices.SortStableFunc(all, Compare)
 	return all[:min(len(all), maxDetails)]
+}
+
+// addUses adds to the result of statesByDigest under which tags the cluster has each image, and whether its use has ended.
+func (c Cluster) addUses(states map[string]*catalogv1.Running, subject Subject) {
+	entries := c.Workloads
+	if len(entries) == 0 {
+		entries = c.Images
+	}
+
+	isInUse := map[string]bool{}
+	for _, entry := range entries {
+		digest, isRelevant := c.digestOf(entry, subject)
+		state := states[digest]
+		if !isRelevant || state == nil {
+			continue
+		}
+
+		hasEnded := entry.Role == Stopped || (entry.Role == Job && entry.State != Starting)
+		isInUse[digest] = isInUse[digest] || !hasEnded
+		state.Ended = !isInUse[digest]
+
+		isNewTag := entry.Tag != "" && !slices.Contains(state.Tags, entry.Tag)
+		if isNewTag && !hasEnded && len(state.Tags) < maxTags {
+			state.Tags = append(state.Tags, entry.Tag)
+		}
+	}
 }
 
 // sortedStates returns the values of byDigest, the worst first. Equal states are ordered by digest.

@@ -36,12 +36,26 @@ function markNote(mark, cell) {
       return ["unknown", silent > 0 ? t("board.unknown", count(silent)) : t("board.unknown.clusters")];
     }
     case "rollout": {
-      const next = cell.entries.find((entry) => entry.rollout)?.next;
-      return ["running", next ? t("board.next", next) : stateName("rolling-back")];
+      const entry = /** @type {Entry} */ (cell.entries.find((other) => other.phase));
+      return [entry.phase ?? "", rolloutText(entry)];
     }
     default:
       return ["conflict", t("board.mixed")];
   }
+}
+
+/**
+ * rolloutText says what the rollout of an entry does.
+ * @param {Entry} entry
+ */
+function rolloutText({ phase, next }) {
+  if (!phase) {
+    return t("board.elsewhere", next);
+  }
+  if (!next) {
+    return stateName(phase);
+  }
+  return phase === "running" ? t("board.next", next) : t("board.phase", next, stateName(phase));
 }
 
 /**
@@ -79,7 +93,7 @@ function stateContent(app, entry, site) {
     notes.push(h("span", {}, entry.want ? t("board.want", entry.want) : t("board.want.none")));
   }
   if (entry.rollout) {
-    notes.push(link("/rollout/" + entry.rollout, entry.next ? t("board.next", entry.next) : stateName("rolling-back")));
+    notes.push(link("/rollout/" + entry.rollout, rolloutText(entry)));
   }
 
   // A product has several refs, and the page of the site lists those that are pending.
@@ -104,15 +118,20 @@ function clustersContent(cell, group, now) {
     return h("span", { class: "board-notes" }, stateWord("unknown", stateName("unknown")), said(group.error));
   }
 
+  const asking = () => h("span", { class: "quiet" }, t("board.asking"));
+  if (!group.clustersAsOf) {
+    return asking();
+  }
+
   const findings = (cell.clusters ?? [])
     .filter((cluster) => cluster.group === group.group)
     .map(({ cluster, version, state }) => {
+      if (!cluster) {
+        return asking();
+      }
       const shape = glyph(state === "healthy" ? "drifted" : state);
       return h("span", { class: "state" }, shape, t("board.runs", cluster, version || "?", stateName(state)));
     });
-  if (!group.clustersAsOf) {
-    return h("span", { class: "board-notes" }, findings, h("span", { class: "quiet" }, t("board.asking")));
-  }
 
   const age = h("span", { class: "quiet" }, ago(group.clustersAsOf, now));
   return h("span", { class: "board-notes" }, findings.length > 0 ? findings : t("board.clusters.fine"), age);

@@ -15,6 +15,7 @@ import { fullName } from "./format.js";
  * @property {boolean} [behind]
  * @property {string} [rollout]
  * @property {string} [next]
+ * @property {string} [phase]
  * @property {string[]} sites
  * @typedef {object} Cell
  * @property {string} group

@@ -11,16 +11,7 @@ import { said, textOf } from "./sentences.js";
 import { rolloutName } from "./steering.js";
 import { stateName, t } from "./words.js";
 
-/**
- * @typedef {object} Image
- * @property {string} ref
- * @property {string} digest
- * @property {string} [held]
- * @property {boolean} [expired]
- * @property {string} [staging]
- * @property {boolean} [followsVersions]
- * @property {string} [publishedAt]
- */
+/** @typedef {import("./repositories.js").Image} Image */
 
 /**
  * A Site is the state of a site before a rollout. seconds is null if the time for the missing bytes is not known.

@@ -15,6 +15,8 @@ import { stateName, t } from "./words.js";
  * @property {string} [held] The digest of a newer image to which the tag has not moved yet.
  * @property {string} [heldVersion]
  * @property {boolean} deleted
+ * @property {boolean} [expired]
+ * @property {boolean} [followsVersions]
  * @property {number} referrers
  * @property {number} delivered
  * @property {number} [ready] The number of sites that have the content, with or without the tag.

@@ -33,8 +33,12 @@ export function taken(r) {
 // A title names at most this many of the versions that a rollout replaces.
 const maxReplacedInTitle = 2;
 
-// rolloutName returns the title of a rollout: its application, the versions that it replaces, and the one that it brings.
-// The application is the product of its release file, or else its first ref.
+/**
+ * rolloutName returns the title of a rollout: its application, the versions that it replaces, and the one that it brings.
+ * The application is the product of its release file, or else its first ref.
+ * @param {any} r
+ * @returns {string}
+ */
 export function rolloutName(r) {
   if (r.release) {
     const hasOtherVersion = r.previousRelease && r.previousRelease !== r.release.version;

@@ -161,10 +161,13 @@ func describeVersion(entry board.Entry) string {
 }
 
 func describeRollout(entry board.Entry) string {
-	if entry.Next == "" {
-		return "rollout " + entry.Rollout + " is rolled back"
+	switch {
+	case entry.Phase == "":
+		return fmt.Sprintf("%s is not released here (rollout %s)", entry.Next, entry.Rollout)
+	case entry.Next == "":
+		return fmt.Sprintf("rollout %s (%s)", entry.Rollout, entry.Phase)
 	}
-	return "rollout " + entry.Rollout + " brings " + entry.Next
+	return fmt.Sprintf("rollout %s of %s (%s)", entry.Rollout, entry.Next, entry.Phase)
 }
 
 // clustersAge returns the lines that say how current the answers about the clusters are.

@@ -27,7 +27,7 @@ func sample() board.Board {
 			Entries: []*adminv1.BoardEntry{
 				{Version: "2.5", Want: "2.5", State: "delivered", Sites: []string{"hq-a", "gd-a"}},
 				{Version: "2.4", Want: "2.5", State: "failed", Sites: []string{"sz-a"}},
-				{Version: "2.4", Want: "2.4", State: "unknown", Rollout: "abc", Next: "2.5", Sites: []string{"hn-a"}},
+				{Version: "2.4", Want: "2.4", State: "unknown", Rollout: "abc", Next: "2.5", Phase: "paused", Sites: []string{"hn-a"}},
 			},
 			Clusters: []*adminv1.BoardCluster{{Group: "hq/gd/sz", Cluster: "shop", Version: "2.3", State: "healthy"}},
 		}},
@@ -39,7 +39,7 @@ const (
 shop/web:live: failed, 2.4 instead of 2.5: sz-a
 shop/web:live: clusters run 2.3 (healthy): shop in hq/gd/sz
 shop/web:live: unknown, last seen with 2.4: hn-a
-shop/web:live: rollout abc brings 2.5: hn-a
+shop/web:live: rollout abc of 2.5 (paused): hn-a
 `
 	age = "The oldest answer about clusters is 9s old.\n"
 )
@@ -58,7 +58,7 @@ shop/web:live  - (unknown, rollout)        hn
 shop/web:live  hq        hq-a  delivered  2.5
 shop/web:live  hq/gd     gd-a  delivered  2.5
 shop/web:live  hq/gd/sz  sz-a  failed     2.4 instead of 2.5  shop runs 2.3 (healthy)
-shop/web:live  hq/hn     hn-a  unknown    last seen with 2.4  rollout abc brings 2.5
+shop/web:live  hq/hn     hn-a  unknown    last seen with 2.4  rollout abc of 2.5 (paused)
 
 ` + age},
 	} {

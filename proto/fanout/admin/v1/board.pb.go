@@ -170,8 +170,8 @@ type BoardGroup struct {
 	Sites []string `protobuf:"bytes,2,rep,name=sites,proto3" json:"sites,omitempty"`
 	// has_clusters means that clusters report to the group.
 	HasClusters bool `protobuf:"varint,3,opt,name=has_clusters,json=hasClusters,proto3" json:"has_clusters,omitempty"`
-	// clusters_as_of is the time of the group's oldest answer about its clusters. It is absent unless the group has
-	// answered for all applications.
+	// clusters_as_of is the time of the group's oldest answer about its clusters. It is absent if the group has not
+	// answered recently.
 	ClustersAsOf *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=clusters_as_of,json=clustersAsOf,proto3" json:"clusters_as_of,omitempty"`
 	// error says why the group can't be asked about its clusters.
 	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
@@ -338,12 +338,15 @@ type BoardEntry struct {
 	Want string `protobuf:"bytes,3,opt,name=want,proto3" json:"want,omitempty"`
 	// state is as in SiteRef. It is delivered if the sites serve what they should, and unknown if they are silent.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	// rollout is the ID of a rollout that has not finished at the sites.
+	// rollout is the ID of a rollout that has not finished at the sites, or that has failed or was aborted after it
+	// reached them. Below headquarters, it is a rollout that has reached other groups of the region, but not these sites.
 	Rollout string `protobuf:"bytes,5,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// next is the version that this rollout brings. It is empty during a rollback.
 	Next string `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
 	// sites are the names of the sites.
-	Sites         []string `protobuf:"bytes,7,rep,name=sites,proto3" json:"sites,omitempty"`
+	Sites []string `protobuf:"bytes,7,rep,name=sites,proto3" json:"sites,omitempty"`
+	// phase is the phase of the rollout. Only headquarters knows it.
+	Phase         string `protobuf:"bytes,8,opt,name=phase,proto3" json:"phase,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -427,12 +430,19 @@ func (x *BoardEntry) GetSites() []string {
 	return nil
 }
 
+func (x *BoardEntry) GetPhase() string {
+	if x != nil {
+		return x.Phase
+	}
+	return ""
+}
+
 // BoardCluster is one version of an application at a cluster.
 type BoardCluster struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the group to which the cluster reports.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// cluster is the name of the cluster.
+	// cluster is the name of the cluster. It is empty if the group has not yet answered for this application.
 	Cluster string `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// version is as in BoardEntry.
 	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
@@ -528,7 +538,7 @@ const file_fanout_admin_v1_board_proto_rawDesc = "" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\x125\n" +
 	"\aentries\x18\x04 \x03(\v2\x1b.fanout.admin.v1.BoardEntryR\aentries\x129\n" +
-	"\bclusters\x18\x05 \x03(\v2\x1d.fanout.admin.v1.BoardClusterR\bclusters\"\xb0\x01\n" +
+	"\bclusters\x18\x05 \x03(\v2\x1d.fanout.admin.v1.BoardClusterR\bclusters\"\xc6\x01\n" +
 	"\n" +
 	"BoardEntry\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1a\n" +
@@ -537,7 +547,8 @@ const file_fanout_admin_v1_board_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x18\n" +
 	"\arollout\x18\x05 \x01(\tR\arollout\x12\x12\n" +
 	"\x04next\x18\x06 \x01(\tR\x04next\x12\x14\n" +
-	"\x05sites\x18\a \x03(\tR\x05sites\"n\n" +
+	"\x05sites\x18\a \x03(\tR\x05sites\x12\x14\n" +
+	"\x05phase\x18\b \x01(\tR\x05phase\"n\n" +
 	"\fBoardCluster\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x18\n" +

@@ -290,7 +290,12 @@ type Running struct {
 	// field below require feature level 11.
 	LastLoss *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=last_loss,json=lastLoss,proto3" json:"last_loss,omitempty"`
 	// without_tag are a few workloads that name a tag which the rollback has removed.
-	WithoutTag    []string `protobuf:"bytes,9,rep,name=without_tag,json=withoutTag,proto3" json:"without_tag,omitempty"`
+	WithoutTag []string `protobuf:"bytes,9,rep,name=without_tag,json=withoutTag,proto3" json:"without_tag,omitempty"`
+	// tags are a few of the tags under which the cluster has the image. This field and the field below are set only
+	// in the details of an answer, and are not stored.
+	Tags []string `protobuf:"bytes,10,rep,name=tags,proto3" json:"tags,omitempty"`
+	// ended means that only ended Jobs and stopped services have the image.
+	Ended         bool `protobuf:"varint,11,opt,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -386,6 +391,20 @@ func (x *Running) GetWithoutTag() []string {
 		return x.WithoutTag
 	}
 	return nil
+}
+
+func (x *Running) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *Running) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
 }
 
 // ReporterToken is what a group stores of the token of a reporter. This data is not enough to send reports.
@@ -636,7 +655,7 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\"[\n" +
 	"\vNoteCluster\x124\n" +
 	"\acluster\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.ClusterR\acluster\x12\x16\n" +
-	"\x06forget\x18\x02 \x01(\bR\x06forget\"\x8f\x02\n" +
+	"\x06forget\x18\x02 \x01(\bR\x06forget\"\xb9\x02\n" +
 	"\aRunning\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x16\n" +
@@ -649,7 +668,10 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"repository\x127\n" +
 	"\tlast_loss\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\blastLoss\x12\x1f\n" +
 	"\vwithout_tag\x18\t \x03(\tR\n" +
-	"withoutTag\"\xae\x01\n" +
+	"withoutTag\x12\x12\n" +
+	"\x04tags\x18\n" +
+	" \x03(\tR\x04tags\x12\x14\n" +
+	"\x05ended\x18\v \x01(\bR\x05ended\"\xae\x01\n" +
 	"\rReporterToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1d\n" +

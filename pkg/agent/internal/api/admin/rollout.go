@@ -111,7 +111,7 @@ func (s *RolloutHandlers) serveStoredRollouts(
 	if req.GetWatch() {
 		return s.watchWithLabels(ctx, r, send)
 	}
-	s.Planner.ReadLabels(ctx, r, maxLabelWait)
+	s.Planner.FillLabelCache(ctx, r, maxLabelWait)
 	return send()
 }
 

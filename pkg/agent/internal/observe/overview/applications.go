@@ -2,24 +2,18 @@ package overview
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/rules/keep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // This file finds the rows of the board in the catalog. DESIGN.md describes the model.
 
-const (
-	// maxVersions is the number of the last versions of a product or a repository by which a site is recognized.
-	maxVersions = 10
-	// maxProductRollouts is the number of rollouts of release files whose images are cached.
-	maxProductRollouts = 5000
-)
+// maxVersions is the number of the last versions of a product or a repository by which a site is recognized.
+const maxVersions = 10
 
 // application is a row of the board.
 type application struct {
@@ -30,10 +24,14 @@ type application struct {
 	versions []*version
 }
 
+func (a *application) isProduct() bool { return a.repository == "" }
+
 // version is a set of images that belong together.
 type version struct {
 	name   string
 	images []taggedImage
+	// rollout is the rollout that brought a version of a product. It is nil for other applications.
+	rollout *productRollout
 }
 
 // taggedImage is the image that a ref has in one version.
@@ -44,32 +42,34 @@ type taggedImage struct {
 
 // applications returns all applications, sorted by name.
 func (o *Overview) applications(snap *catalog.Snapshot) []*application {
-	all := o.products(snap)
-	isInProduct := map[taggedImage]bool{}
-	for _, product := range all {
-		for _, v := range product.versions {
-			for _, image := range v.images {
-				isInProduct[image] = true
-			}
-		}
-	}
+	all, isInProduct := o.products(snap)
 
+	// Versions caches only one repository, so the tags of each repository are read together.
 	names := &Versions{snap: snap}
+	promoted := snap.Promoted()
+	slices.SortStableFunc(promoted, func(a, b *catalogv1.Record) int { return strings.Compare(a.GetRepository(), b.GetRepository()) })
+
 	byRepository := map[string]*application{}
-	for _, rec := range snap.Promoted() {
+	for _, rec := range promoted {
 		ref := catalog.RefOf(rec)
 		if !catalog.IsRelease(ref.Tag) || !isServedAnywhere(rec) {
 			continue
 		}
 
 		// A tag of a product has a row of its own only while its newest image was promoted without the product.
-		digests := digestsOf(rec)
 		if isInProduct[taggedImage{ref, lastPromoted(rec)}] {
 			continue
 		}
 
-		if keep.IsChannel(keep.Tag{Name: ref.Tag, Moved: len(digests) > 1}) {
-			all = append(all, channelOf(ref, digests, names))
+		digests := digestsOf(rec)
+		hasBetterVersion := slices.ContainsFunc(digests, func(digest string) bool { return names.Of(ref, digest) != "" })
+		if isChannel(ref.Tag, hasBetterVersion) {
+			nameOf := func(digest string) string {
+				return cmp.Or(names.Of(ref, digest), names.SourceTag(ref, digest), digestName(digest))
+			}
+			channel := &application{name: ref.String(), repository: ref.Repository, tag: ref.Tag}
+			channel.versions = versionsOf(ref, digests, nameOf)
+			all = append(all, channel)
 			continue
 		}
 
@@ -81,7 +81,7 @@ func (o *Overview) applications(snap *catalog.Snapshot) []*application {
 			all = append(all, app)
 		}
 		if len(app.versions) < maxVersions {
-			app.versions = append(app.versions, &version{name: ref.Tag, images: []taggedImage{{ref, digests[0]}}})
+			app.versions = append(app.versions, versionsOf(ref, digests, func(string) string { return ref.Tag })...)
 		}
 	}
 
@@ -94,12 +94,23 @@ func isServedAnywhere(rec *catalogv1.Record) bool {
 	return rec != nil && len(catalog.Content(rec)) > 0 && !catalog.Expired(rec)
 }
 
-// digestsOf returns the images that a tag has for any group or had earlier, the newest first.
+// digestsOf returns the images that a tag has for any group or had earlier, each once. The last promoted one comes
+// first, and then the newest.
 func digestsOf(rec *catalogv1.Record) (digests []string) {
-	for _, image := range slices.Backward(catalog.Content(rec)) {
-		digests = append(digests, image.Descriptor.GetDigest())
+	add := func(digest string) {
+		if digest != "" && !slices.Contains(digests, digest) {
+			digests = append(digests, digest)
+		}
 	}
-	return append(digests, rec.GetHistory()...)
+
+	add(lastPromoted(rec))
+	for _, image := range slices.Backward(catalog.Content(rec)) {
+		add(image.Descriptor.GetDigest())
+	}
+	for _, digest := range rec.GetHistory() {
+		add(digest)
+	}
+	return digests
 }
 
 // lastPromotion returns the newest release of a record that a rollout has made, or nil if it has none.
@@ -117,14 +128,19 @@ func lastPromoted(rec *catalogv1.Record) string {
 	return cmp.Or(lastPromotion(rec).GetTarget().GetDigest(), catalog.TagDigest(rec))
 }
 
-// channelOf returns the application for a tag that moves from image to image.
-func channelOf(ref catalog.Ref, digests []string, names *Versions) *application {
-	app := &application{name: ref.String(), repository: ref.Repository, tag: ref.Tag}
+// versionsOf returns a version for each image of a ref. Different images must not look alike, so an image whose name
+// is taken also gets the start of its digest.
+func versionsOf(ref catalog.Ref, digests []string, nameOf func(digest string) string) (versions []*version) {
+	isTaken := map[string]bool{}
 	for _, digest := range digests {
-		name := cmp.Or(names.Of(ref, digest), names.sourceTag(ref, digest), digestName(digest))
-		app.versions = append(app.versions, &version{name: name, images: []taggedImage{{ref, digest}}})
+		name := nameOf(digest)
+		if isTaken[name] {
+			name += "@" + digestName(digest)
+		}
+		isTaken[name] = true
+		versions = append(versions, &version{name: name, images: []taggedImage{{ref, digest}}})
 	}
-	return app
+	return versions
 }
 
 // digestName returns the name of an image that has no version, which is the start of its digest.
@@ -134,79 +150,55 @@ func digestName(digest string) string {
 	return hex[:min(len(hex), length)]
 }
 
-// products returns an application for each name in the applied release files. Only headquarters has these.
-func (o *Overview) products(snap *catalog.Snapshot) []*application {
-	byName := map[string]*application{}
-	for _, released := range slices.Backward(snap.AllReleased()) {
-		name := released.GetRelease().GetName()
-		app := cmp.Or(byName[name], &application{name: name})
-		if len(app.versions) == maxVersions {
+// digestFinder returns the image that a ref has. Refs for which isSubscribed is false don't count.
+type digestFinder func(catalog.Ref) (digest string, isSubscribed bool)
+
+// versionAt returns the newest version whose images are all in place at a group. If there is none, it returns the
+// version with the most images in place, or nil, and isExact is false.
+//
+// Versions of products share images. So only those count that the group was given, and one that was rolled back counts
+// only if no other version fits.
+func (a *application) versionAt(group string, digestOf digestFinder) (_ *version, isExact bool) {
+	var closest, rolledBack *version
+	closestInPlace := 0
+	for _, v := range a.versions {
+		isGiven := v.rollout == nil || v.rollout.gives(group)
+		if !isGiven && !v.rollout.rolledBack[group] {
 			continue
 		}
 
-		images := o.imagesOfRollout(snap, released.GetRollout())
-		isServed := func(image taggedImage) bool {
-			rec, _ := snap.Get(image.ref)
-			return isServedAnywhere(rec)
-		}
-		if slices.ContainsFunc(images, isServed) {
-			app.versions = append(app.versions, &version{name: released.GetRelease().GetVersion(), images: images})
-			byName[name] = app
-		}
-	}
-	return slices.Collect(maps.Values(byName))
-}
-
-// imagesOfRollout returns the images of a rollout, or nil if the catalog no longer has it. They never change, and an
-// archived rollout must be unpacked, so the result is cached.
-func (o *Overview) imagesOfRollout(snap *catalog.Snapshot, id string) []taggedImage {
-	if images, ok := o.rolloutImages.Get(id); ok {
-		return images
-	}
-
-	r, err := snap.FindRollout(id)
-	if err != nil || r == nil {
-		return nil // "rollout status" reports an archive that can't be read.
-	}
-
-	var images []taggedImage
-	for _, item := range slices.Concat(r.GetItems(), r.GetUnchanged()) {
-		ref := catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}
-		images = append(images, taggedImage{ref, item.GetTarget().GetDigest()})
-	}
-	o.rolloutImages.Add(id, images)
-	return images
-}
-
-// closestVersion returns the newest version whose images are all in place. If there is none, it returns the version
-// with the most images in place, or nil, and isExact is false.
-//
-// digestOf returns the image that a ref has. Refs for which isWanted is false don't count.
-func (a *application) closestVersion(digestOf func(catalog.Ref) (digest string, isWanted bool)) (_ *version, isExact bool) {
-	var closest *version
-	closestInPlace := 0
-	for _, v := range a.versions {
-		inPlace, wanted := 0, 0
-		for _, image := range v.images {
-			digest, isWanted := digestOf(image.ref)
-			if !isWanted {
-				continue
-			}
-			wanted++
-			if digest == image.digest {
-				inPlace++
-			}
-		}
-
-		if wanted > 0 && inPlace == wanted {
+		inPlace, total := v.countInPlace(digestOf)
+		isComplete := total > 0 && inPlace == total
+		switch {
+		case isGiven && isComplete:
 			return v, true
-		}
-		if inPlace > closestInPlace {
+		case isComplete:
+			rolledBack = cmp.Or(rolledBack, v)
+		case isGiven && inPlace > closestInPlace:
 			closest = v
 			closestInPlace = inPlace
 		}
 	}
+
+	if rolledBack != nil {
+		return rolledBack, true
+	}
 	return closest, false
+}
+
+// countInPlace returns how many images of a version are in place, and how many there should be.
+func (v *version) countInPlace(digestOf digestFinder) (inPlace, total int) {
+	for _, image := range v.images {
+		digest, isSubscribed := digestOf(image.ref)
+		if !isSubscribed {
+			continue
+		}
+		total++
+		if digest == image.digest {
+			inPlace++
+		}
+	}
+	return inPlace, total
 }
 
 // nameOf returns the name of the newest version that has an image.

@@ -19,10 +19,10 @@ import (
 // The board says which version of each application each site serves. DESIGN.md describes the model.
 
 const (
-	// Callers that poll share one board. It is reused for minBoardAge, or for longer if it has many cells, so that its
-	// computation takes a small share of a processor.
-	minBoardAge     = 500 * time.Millisecond
-	boardAgePerCell = 200 * time.Microsecond
+	// Callers that poll share one board. It is reused for minBoardAge, or for longer if it has many images and sites,
+	// so that its computation takes a small share of a processor.
+	minBoardAge        = 500 * time.Millisecond
+	boardAgePerVerdict = 200 * time.Microsecond
 )
 
 // board has the state of all applications at all sites, without the clusters. It is never modified once it is complete.
@@ -42,6 +42,10 @@ type boardGroup struct {
 	sites []string
 	// A group has clusters, or is reachable, if that is true of any of its sites.
 	hasClusters, isReachable bool
+
+	// questions has the images of all applications that a group with clusters should serve. refsOf has the same by digest.
+	questions []runningQuestion
+	refsOf    map[string][]catalog.Ref
 }
 
 // boardRow has the states of one application.
@@ -69,7 +73,7 @@ func (o *Overview) Board(ctx context.Context, req *adminv1.BoardRequest) *adminv
 		isSelected[g.path] = true
 	}
 
-	clusters := o.askClusters(ctx, b.rows, groups, req.GetPolling())
+	clusters := o.askClusters(ctx, groups, req.GetPolling())
 	for _, g := range groups {
 		resp.Groups = append(resp.Groups, clusters.describeGroup(g))
 	}
@@ -152,12 +156,17 @@ func (o *Overview) newBoard() *board {
 		}
 	}
 
+	images := 0
 	for _, app := range applications {
 		b.rows = append(b.rows, o.newRowBuilder(view, app).build(sites))
+		images += len(app.versions[0].images)
+	}
+	for _, g := range b.groups {
+		g.addQuestions(b.rows)
 	}
 
-	cells := time.Duration(len(sites) * len(applications))
-	b.expires = time.Now().Add(max(minBoardAge, cells*boardAgePerCell))
+	verdicts := time.Duration(len(sites) * images)
+	b.expires = time.Now().Add(max(minBoardAge, verdicts*boardAgePerVerdict))
 	return b
 }
 

@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"cmp"
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -29,11 +30,8 @@ type siteState struct {
 	isModified bool
 	want       string
 	state      states.Ref
-	coming     comingVersion
+	rollout    groupRollout
 }
-
-// comingVersion is a rollout that has not finished at a group, with the version that it brings.
-type comingVersion struct{ rollout, version string }
 
 // tagState is the part of a verdict that the board needs.
 type tagState struct {
@@ -77,7 +75,7 @@ func (o *Overview) newRowBuilder(view tree.HealthView, app *application) *rowBui
 // build returns the row for the given sites.
 func (b *rowBuilder) build(sites []boardSite) *boardRow {
 	row := &boardRow{application: b.app, wanted: map[string][]taggedImage{}}
-	comingTo := b.findRollout()
+	rolloutAt := b.findRollouts()
 	entries := map[siteState]*adminv1.BoardEntry{}
 
 	for _, site := range sites {
@@ -88,11 +86,11 @@ func (b *rowBuilder) build(sites []boardSite) *boardRow {
 			continue
 		}
 
-		state.coming = comingTo(group)
-		if isAbsentAsWanted := state == (siteState{state: states.Delivered}); isAbsentAsWanted {
+		state.rollout = rolloutAt(group, state.want)
+		if isAbsent := state.version == "" && state.want == "" && state.rollout.id == ""; isAbsent {
 			continue
 		}
-		if site.hasClusters {
+		if site.hasClusters && state.want != "" {
 			row.wanted[group] = slices.DeleteFunc(wanted, func(image taggedImage) bool { return image.digest == "" })
 		}
 
@@ -111,26 +109,26 @@ func (s siteState) newEntry() *adminv1.BoardEntry {
 		Modified: s.isModified,
 		Want:     s.want,
 		State:    string(s.state),
-		Rollout:  s.coming.rollout,
-		Next:     s.coming.version,
+		Rollout:  s.rollout.id,
+		Next:     s.rollout.version,
+		Phase:    s.rollout.phase,
 	}
 }
 
 // stateAt returns the state of the application at a site, without its rollout. wanted has the refs of the
 // application that the site subscribes to, each with the image that it should have, if any.
 func (b *rowBuilder) stateAt(site *treev1.SiteHealth) (result siteState, wanted []taggedImage) {
-	wantedVersion, _ := b.app.closestVersion(func(ref catalog.Ref) (string, bool) {
+	wantedVersion, _ := b.app.versionAt(site.GetGroup(), func(ref catalog.Ref) (string, bool) {
 		tag := b.tagAt(site, ref)
 		return tag.want, tag.state != states.Unsubscribed
 	})
-	servedVersion, isExact := b.app.closestVersion(func(ref catalog.Ref) (string, bool) {
+	servedVersion, isExact := b.app.versionAt(site.GetGroup(), func(ref catalog.Ref) (string, bool) {
 		tag := b.tagAt(site, ref)
 		return tag.served, tag.state != states.Unsubscribed
 	})
 
-	current := b.app.versions[0]
+	current := cmp.Or(wantedVersion, servedVersion, b.app.versions[0])
 	if wantedVersion != nil {
-		current = wantedVersion
 		result.want = wantedVersion.name
 	}
 
@@ -154,7 +152,7 @@ func (b *rowBuilder) stateAt(site *treev1.SiteHealth) (result siteState, wanted 
 	case servedVersion != nil:
 		result.version = servedVersion.name
 		result.isModified = !isExact
-	case len(wanted) == 1:
+	case len(wanted) == 1 && !b.app.isProduct():
 		// Somebody may have pushed another image at the site.
 		result.version = digestName(b.tagAt(site, wanted[0].ref).served)
 	}
@@ -186,63 +184,4 @@ func (b *rowBuilder) tagAt(site *treev1.SiteHealth, ref catalog.Ref) tagState {
 
 	b.tags[ref] = tag
 	return tag
-}
-
-// findRollout returns a function that says which rollout of the application has not finished at a group.
-func (b *rowBuilder) findRollout() func(group string) comingVersion {
-	for _, image := range b.app.versions[0].images {
-		if r := b.snap.ActiveRollout(image.ref); r != nil {
-			return b.comingWithRollout(r)
-		}
-		if release := lastPromotion(b.records[image.ref]); release != nil && !b.Config.Headquarters() {
-			return b.comingWithRelease(release)
-		}
-	}
-	return func(string) comingVersion { return comingVersion{} }
-}
-
-// comingWithRollout is the result of findRollout at headquarters, which has the rollout r.
-func (b *rowBuilder) comingWithRollout(r *catalogv1.Rollout) func(group string) comingVersion {
-	coming := comingVersion{rollout: r.GetId()}
-	isRollback := catalog.UndoneOf(r) != nil
-	if !isRollback {
-		coming.version = b.versionOfRollout(r)
-	}
-
-	byGroup := map[string]comingVersion{}
-	for _, g := range r.GetGroups() {
-		hasEnded := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupSkipped
-		if isRollback {
-			hasEnded = g.GetPhase() == catalog.GroupRolledBack || g.GetReleased() == nil
-		}
-		if !hasEnded {
-			byGroup[g.GetGroup()] = coming
-		}
-	}
-	return func(group string) comingVersion { return byGroup[group] }
-}
-
-// versionOfRollout returns the name of the version that a rollout brings for the application.
-func (b *rowBuilder) versionOfRollout(r *catalogv1.Rollout) string {
-	if b.app.repository == "" && r.GetRelease() != nil {
-		return r.GetRelease().GetVersion()
-	}
-	for _, item := range r.GetItems() {
-		if b.records[catalog.Ref{Repository: item.GetRepository(), Tag: item.GetTag()}] != nil {
-			return b.app.nameOf(item.GetTarget().GetDigest())
-		}
-	}
-	return ""
-}
-
-// comingWithRelease is the result of findRollout below headquarters. There, only the release in a record shows a
-// rollout. A release without a group of this region may as well have been rolled back, so it does not count.
-func (b *rowBuilder) comingWithRelease(release *catalogv1.Release) func(group string) comingVersion {
-	coming := comingVersion{rollout: release.GetRollout(), version: b.app.nameOf(release.GetTarget().GetDigest())}
-	return func(group string) comingVersion {
-		if len(release.GetGroups()) == 0 || slices.Contains(release.GetGroups(), group) {
-			return comingVersion{}
-		}
-		return coming
-	}
 }

@@ -292,8 +292,8 @@ func (o *Overview) describeImage(raw *catalogv1.Record, viewable *region.Region)
 	return image
 }
 
-// followsVersions reports whether rollouts move the tag of a record from one version to the next. That is not the case
-// for a numbered tag such as 2.5.0 that was promoted under its own name. image must have its versions.
+// followsVersions reports whether rollouts move the tag of a record from one version to the next.
+// image must have its versions.
 func followsVersions(raw *catalogv1.Record, image *adminv1.ImagesResponse) bool {
 	isPromoted := desired.ChangedBy(raw) != "" || slices.ContainsFunc(raw.GetReleases(), isPromotion)
 	if !isPromoted || !catalog.IsRelease(raw.GetTag()) {
@@ -301,7 +301,7 @@ func followsVersions(raw *catalogv1.Record, image *adminv1.ImagesResponse) bool 
 	}
 
 	hasBetterVersion := image.GetVersion() != "" || image.GetHeldVersion() != ""
-	return precision(raw.GetTag()) == 0 || hasBetterVersion
+	return isChannel(raw.GetTag(), hasBetterVersion)
 }
 
 // siteCount counts the sites that should have a ref. Of those, it also counts the sites at which the ref is

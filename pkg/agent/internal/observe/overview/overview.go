@@ -66,8 +66,8 @@ type Overview struct {
 	former lru.Cache[catalog.Ref, []formerRecord]
 
 	boards boardCache
-	// rolloutImages caches the images of the rollouts of release files, by their IDs.
-	rolloutImages lru.Cache[string, []taggedImage]
+	// productRollouts caches the rollouts of release files, by their IDs.
+	productRollouts lru.Cache[string, *productRollout]
 }
 
 // New returns the overview of a site.
@@ -76,7 +76,7 @@ func New(deps Deps) *Overview {
 	o.served = newServedCache(o.AskServed)
 	o.running = newRunningPoll(deps.Clusters.Ask)
 	o.former = lru.New[catalog.Ref, []formerRecord](maxFormerRefs)
-	o.rolloutImages = lru.New[string, []taggedImage](maxProductRollouts)
+	o.productRollouts = lru.New[string, *productRollout](maxProductRollouts)
 	return o
 }
 

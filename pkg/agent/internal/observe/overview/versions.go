@@ -3,8 +3,10 @@ package overview
 import (
 	"cmp"
 	"regexp"
+	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/rules/keep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -40,6 +42,15 @@ func betterVersion(a, b string) string {
 		return a
 	}
 	return b
+}
+
+// isChannel reports whether a promoted tag stands for one version after another, as "live" does. A numbered tag
+// is a version itself, even if it was pushed twice, unless its image has a better version, as "2" has "2.5.0".
+func isChannel(tag string, hasBetterVersion bool) bool {
+	if precision(tag) > 0 {
+		return hasBetterVersion
+	}
+	return keep.IsChannel(keep.Tag{Name: tag})
 }
 
 // Versions finds the version number of the image behind a tag such as "live". For example, if web:live and
@@ -101,19 +112,20 @@ func (v *Versions) loadRepository(repository string) {
 	}
 }
 
-// sourceTag returns the tag from which a rollout has promoted an image to a ref, such as the name of a commit. It
-// returns "" if that is not known, or is the ref's own tag.
-func (v *Versions) sourceTag(ref catalog.Ref, digest string) string {
-	for _, item := range v.promotedInto(ref.Repository) {
+// SourceTag returns the tag from which an image was last promoted to a ref, such as the name of a commit. It returns ""
+// if that is not known, or is the ref's own tag.
+func (v *Versions) SourceTag(ref catalog.Ref, digest string) string {
+	for _, item := range slices.Backward(v.promotedInto(ref.Repository)) {
+		bringsImage := item.GetTag() == ref.Tag && item.GetTarget().GetDigest() == digest
 		isOtherTag := item.GetSourceTag() != ref.Tag && catalog.IsRelease(item.GetSourceTag())
-		if isOtherTag && item.GetTarget().GetDigest() == digest {
+		if bringsImage && isOtherTag {
 			return item.GetSourceTag()
 		}
 	}
 	return ""
 }
 
-// promotedInto returns the items that all rollouts have promoted into a repository.
+// promotedInto returns the items that all rollouts have promoted into a repository, the oldest first.
 func (v *Versions) promotedInto(repository string) []*catalogv1.RolloutItem {
 	if v.promoted == nil {
 		v.promoted = map[string][]*catalogv1.RolloutItem{}

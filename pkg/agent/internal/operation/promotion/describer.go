@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -18,7 +17,7 @@ import (
 )
 
 // Describer describes which versions rollouts replace and bring, in the responses to one request. It uses only the
-// catalog and the cache of labels, so it never waits for a registry. Planner.ReadLabels fills that cache.
+// catalog and the cache of labels, so it never waits for a registry. Planner.FillLabelCache fills that cache.
 //
 // A Describer is not safe for concurrent use.
 type Describer struct {
@@ -28,13 +27,16 @@ type Describer struct {
 	tags map[promotedImage]string
 }
 
+// promotedImage is an image that a rollout brought to a ref.
+type promotedImage struct{ repository, tag, digest string }
+
 // NewDescriber returns the Describer for one request.
 func (pl *Planner) NewDescriber() *Describer { return &Describer{planner: pl} }
 
 // List returns the versions for a list of rollouts, by ID. They are just enough for a title: the tags of each
 // rollout's first item.
 func (d *Describer) List(snap *catalog.Snapshot) map[string]*adminv1.RolloutVersions {
-	findTag := d.newTagFinder(snap)
+	findTag := d.newTagFinder()
 	rollouts := snap.Rollouts()
 
 	byID := map[string]*adminv1.RolloutVersions{}
@@ -54,7 +56,7 @@ func (d *Describer) List(snap *catalog.Snapshot) map[string]*adminv1.RolloutVers
 
 // One returns the versions of all items of a rollout, with their verdicts and with the labels that are in the cache.
 func (d *Describer) One(snap *catalog.Snapshot, r *catalogv1.Rollout) *adminv1.RolloutVersions {
-	findTag := d.newTagFinder(snap)
+	findTag := d.newTagFinder()
 
 	versions := &adminv1.RolloutVersions{PreviousRelease: previousRelease(snap.Rollouts(), r)}
 	for i, item := range r.GetItems() {
@@ -72,13 +74,11 @@ func (d *Describer) One(snap *catalog.Snapshot, r *catalogv1.Rollout) *adminv1.R
 
 // newTagFinder returns the function that finds the version tags for one response. That function returns the numbered
 // tag of an image that an item brings or replaces, or else the tag from which the image was promoted, or else "".
-func (d *Describer) newTagFinder(snap *catalog.Snapshot) func(item *catalogv1.RolloutItem, digest string) string {
+func (d *Describer) newTagFinder() func(item *catalogv1.RolloutItem, digest string) string {
 	earlier := d.tags
 	d.tags = map[promotedImage]string{}
 
-	numbered := d.planner.Overview.Versions()
-	promotedFrom := sync.OnceValue(func() map[promotedImage]string { return sourceTags(snap) })
-
+	versions := d.planner.Overview.Versions()
 	return func(item *catalogv1.RolloutItem, digest string) string {
 		// The rollout itself says which version it brings, even if it is archived and that tag is gone.
 		isPromotedImage := digest == item.GetTarget().GetDigest()
@@ -89,7 +89,8 @@ func (d *Describer) newTagFinder(snap *catalog.Snapshot) func(item *catalogv1.Ro
 		key := promotedImage{item.GetRepository(), item.GetTag(), digest}
 		tag, isKnown := earlier[key]
 		if !isKnown {
-			tag = cmp.Or(numbered.Of(destinationRef(item), digest), promotedFrom()[key])
+			ref := destinationRef(item)
+			tag = cmp.Or(versions.Of(ref, digest), versions.SourceTag(ref, digest))
 		}
 		d.tags[key] = tag
 		return tag
@@ -148,10 +149,10 @@ func verdictOf(snap *catalog.Snapshot, item *catalogv1.RolloutItem) *adminv1.Ver
 	return &adminv1.Verdict{Result: states.VerdictAdmitted, Verifiers: required}
 }
 
-// ReadLabels reads the labels of the images that a rollout brings and replaces into the cache, for at most the given
+// FillLabelCache reads the labels of the images that a rollout brings and replaces into the cache, for at most the given
 // time. It leaves out the images that the cache has, and those that could not be read a moment ago. It reports whether
 // any image was left to read.
-func (pl *Planner) ReadLabels(ctx context.Context, r *catalogv1.Rollout, timeout time.Duration) (hasRead bool) {
+func (pl *Planner) FillLabelCache(ctx context.Context, r *catalogv1.Rollout, timeout time.Duration) (hasTried bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -161,7 +162,7 @@ func (pl *Planner) ReadLabels(ctx context.Context, r *catalogv1.Rollout, timeout
 		if digest == "" || !pl.Labels.isDue(digest) {
 			return
 		}
-		hasRead = true
+		hasTried = true
 		reading.Go(func() error {
 			// An image whose turn comes too late has not failed, so the next call reads it.
 			if ctx.Err() == nil {
@@ -178,17 +179,17 @@ func (pl *Planner) ReadLabels(ctx context.Context, r *catalogv1.Rollout, timeout
 		}
 	}
 	_ = reading.Wait() // The cache has the result of each image.
-	return hasRead
+	return hasTried
 }
 
 // FollowLabels keeps reading the labels that a watch of a rollout lacks, until ctx ends. It calls onRead after each
 // attempt. The first call comes even if nothing is left to read, since another request may just have filled the cache.
 func (pl *Planner) FollowLabels(ctx context.Context, r *catalogv1.Rollout, onRead func()) {
-	pl.ReadLabels(ctx, r, imagesTimeout)
+	pl.FillLabelCache(ctx, r, imagesTimeout)
 	onRead()
 
 	for wait.Sleep(ctx, labelRetryInterval) {
-		if pl.ReadLabels(ctx, r, imagesTimeout) {
+		if pl.FillLabelCache(ctx, r, imagesTimeout) {
 			onRead()
 		}
 	}

@@ -14,7 +14,7 @@ import (
 const (
 	// maxCachedLabels is the number of images in a LabelCache. That is enough for several rollouts of the largest size.
 	maxCachedLabels = 4096
-	// labelRetryInterval is the time after which a Describer tries again to read the labels of an image.
+	// labelRetryInterval is the time after which a failed attempt to read the labels of an image is repeated.
 	labelRetryInterval = 30 * time.Second
 )
 

@@ -63,7 +63,7 @@ func (pl *Planner) Versions(ctx context.Context, r *catalogv1.Rollout) []*adminv
 	changes := pl.readVersions(ctx, r, items)
 
 	snap := pl.Node.Catalog()
-	tags := sourceTags(snap)
+	tags := pl.Overview.Versions()
 	for i, change := range changes {
 		change.Verdict = verdictOf(snap, items[i])
 		useTagsAsVersions(change, items[i], tags)
@@ -111,33 +111,16 @@ func sourceRepository(item *catalogv1.RolloutItem) string {
 }
 
 // useTagsAsVersions gives each image of a change that has no version label a substitute: the tag from which it
-// is or was promoted. tags is the result of sourceTags.
-func useTagsAsVersions(change *adminv1.VersionChange, item *catalogv1.RolloutItem, tags map[promotedImage]string) {
+// is or was promoted.
+func useTagsAsVersions(change *adminv1.VersionChange, item *catalogv1.RolloutItem, tags *overview.Versions) {
 	// "1.4 --as live" and "1.4" both give the version 1.4, but "latest" alone gives no version.
 	if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
 		change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
 	}
 	for _, current := range change.GetNow() {
-		key := promotedImage{item.GetRepository(), item.GetTag(), current.GetImage().GetDigest()}
-		current.Image.Version = cmp.Or(current.GetImage().GetVersion(), tags[key])
+		sourceTag := tags.SourceTag(destinationRef(item), current.GetImage().GetDigest())
+		current.Image.Version = cmp.Or(current.GetImage().GetVersion(), sourceTag)
 	}
-}
-
-// promotedImage is an image that a rollout brought to a ref.
-type promotedImage struct{ repository, tag, digest string }
-
-// sourceTags returns the tag from which each image was promoted, if that differs from the tag that it got. A
-// ref such as web:live does not reveal its version, but the source tag does.
-func sourceTags(snap *catalog.Snapshot) map[promotedImage]string {
-	out := map[promotedImage]string{}
-	for _, r := range snap.Rollouts() { // a later rollout overwrites the entry of an earlier one
-		for _, item := range r.GetItems() {
-			if item.GetSourceTag() != item.GetTag() {
-				out[promotedImage{item.GetRepository(), item.GetTag(), item.GetTarget().GetDigest()}] = item.GetSourceTag()
-			}
-		}
-	}
-	return out
 }
 
 // isDowngrade reports whether it is a downgrade to replace the image current with the image next.
