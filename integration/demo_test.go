@@ -185,13 +185,22 @@ func TestDemoTellsItsStory_Long(t *testing.T) {
 	waitServes(t, &site{t: t, name: last.Name, reg: last.Registry, fabric: last.Fabric, http: last.HTTP}, "my/app:1.0", digest)
 	commands := regexp.MustCompile(`(?m)^  /\S*/fanoutctl (.*\\\n)*.*`).FindAllString(d.said, -1)
 	if len(commands) != 4 {
-		t.Errorf("the demo suggests %q", commands)
+		t.Fatalf("the demo suggests %q", commands)
 	}
+
+	// The story ends with a rollout that waits. "status" says how to approve it, and all is well after that.
+	waiting, _ := d.shell(t, commands[0]).CombinedOutput()
+	approve := regexp.MustCompile(`rollout approve \w+`).Find(waiting)
+	if out, err := d.shell(t, program+" --context demo "+string(approve)).CombinedOutput(); err != nil || approve == nil {
+		t.Fatalf("%v: %s\nafter: %s", err, out, waiting)
+	}
+
 	for _, line := range commands {
+		if strings.HasSuffix(line, " ui") {
+			startPage(t, d.shell(t, line+" --no-browser"))
+			continue
+		}
 		eventually(t, line, func() error {
-			if strings.HasSuffix(line, " ui") {
-				return printsAddress(d.shell(t, line+" --no-browser"))
-			}
 			if out, err := d.shell(t, line).CombinedOutput(); err != nil {
 				return fmt.Errorf("%w: %s", err, out)
 			}
@@ -200,17 +209,23 @@ func TestDemoTellsItsStory_Long(t *testing.T) {
 	}
 }
 
-// printsAddress runs a server until it has printed its address.
-func printsAddress(cmd *exec.Cmd) error {
+// startPage runs "fanoutctl ui" until the end of the test, and returns the address that it prints.
+func startPage(t *testing.T, cmd *exec.Cmd) (address string) {
+	t.Helper()
 	out, err := cmd.StdoutPipe()
 	if err = errors.Join(err, cmd.Start()); err != nil {
-		return err
+		t.Fatal(err)
 	}
-	defer func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }()
-	if line, _ := bufio.NewReader(out).ReadString('\n'); !strings.HasPrefix(line, "http://127.0.0.1:") {
-		return fmt.Errorf("it printed %q", line)
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	})
+
+	line, _ := bufio.NewReader(out).ReadString('\n')
+	if !strings.HasPrefix(line, "http://127.0.0.1:") {
+		t.Fatalf("%s printed %q", cmd, line)
 	}
-	return nil
+	return strings.TrimSpace(line)
 }
 
 func TestDemoKeepsItsState_Long(t *testing.T) {

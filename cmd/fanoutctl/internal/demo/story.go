@@ -265,7 +265,7 @@ func (s *stage) printInvitation() {
 	}
 
 	s.print(fmt.Sprintf(`
-In another terminal, see whether all is well, and open the web page:
+In another terminal, see what needs you, and open the web page:
 %[3]s%[4]sPush your own image to headquarters, and see where it is:
   crane copy IMAGE %[1]s/my/app:1.0
   docker tag IMAGE %[1]s/my/app:1.0 && \
