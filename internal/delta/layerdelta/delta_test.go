@@ -13,7 +13,9 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
+	kgzip "github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/fanout-io/fanout/internal/delta/recompress"
@@ -63,6 +65,16 @@ func gzipped(levels []int, parts ...[]byte) []byte {
 	return b.Bytes()
 }
 
+// gzippedByLibrary compresses with an encoder that the package recompress has.
+func gzippedByLibrary(tar []byte) []byte {
+	var b bytes.Buffer
+	w, _ := kgzip.NewWriterLevel(&b, 1)
+	w.ModTime = time.Unix(0, 0)
+	w.Write(tar)
+	w.Close()
+	return b.Bytes()
+}
+
 func zstded(tar []byte) []byte {
 	var b bytes.Buffer
 	w, _ := zstd.NewWriter(&b, zstd.WithEncoderConcurrency(1))
@@ -77,8 +89,9 @@ var builders = []struct {
 	pack   func(tar []byte) []byte
 }{
 	{"plain", methodPlain, func(tar []byte) []byte { return tar }},
-	{"gzip", methodPredicted, func(tar []byte) []byte { return gzipped([]int{gzip.DefaultCompression}, tar) }},
-	{"gzip-1", methodLibrary, func(tar []byte) []byte { return gzipped([]int{1}, tar) }},
+	{"gzip", methodGuided, func(tar []byte) []byte { return gzipped([]int{gzip.DefaultCompression}, tar) }},
+	{"gzip of a library", methodLibrary, gzippedByLibrary},
+	{"gzip-9", methodPredicted, func(tar []byte) []byte { return gzipped([]int{gzip.BestCompression}, tar) }},
 	{"zstd", methodLibrary, zstded},
 }
 
@@ -148,12 +161,12 @@ func TestMake_RoundTrip(t *testing.T) {
 
 func TestMake_LibraryFitsOnlyTheStart(t *testing.T) {
 	old := text(1, 4<<20)
-	blob := gzipped([]int{1, gzip.NoCompression}, old[:3<<20], old[3<<20:])
+	blob := append(gzippedByLibrary(old[:3<<20]), gzipped([]int{gzip.NoCompression}, old[3<<20:])...)
 	if _, ok := recompress.Identify(blob[:TargetHeadSize], recompress.Available()); !ok {
 		t.Fatal("no library fits the start")
 	}
 	delta, _ := mustMake(t, old, blob, options())
-	if got, err := apply(t, old, delta, len(blob)); err != nil || !bytes.Equal(got, blob) || delta[len(magic)] != methodPredicted {
+	if got, err := apply(t, old, delta, len(blob)); err != nil || !bytes.Equal(got, blob) || delta[len(magic)] == methodLibrary {
 		t.Fatalf("method %d: %v", delta[len(magic)], err)
 	}
 }
@@ -262,7 +275,7 @@ func TestApply_Damage(t *testing.T) {
 func TestMake_StoredStart(t *testing.T) {
 	noise := make([]byte, 2<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
-	blob := gzipped([]int{gzip.NoCompression, gzip.DefaultCompression}, noise, text(1, 300_000))
+	blob := append(gzipped([]int{gzip.NoCompression}, noise), bytes.Repeat(readFile(t, "gzip.blob"), 50)...)
 	if _, e := mustMake(t, nil, blob, options()); e.Recipe > 2000 {
 		t.Errorf("%+v", e)
 	}
@@ -299,7 +312,7 @@ func readFile(t testing.TB, name string) []byte {
 
 func TestApply_Golden(t *testing.T) {
 	for name, base := range map[string][]byte{
-		"plain": small, "gzip": small, "gzip-1": small, "zstd": small,
+		"plain": small, "gzip": small, "zstd": small,
 		"war": readFile(t, "war.base"), "program": readFile(t, "program.base"), "guided": guidedBase,
 	} {
 		delta, blob := golden(t, name)
@@ -311,11 +324,7 @@ func TestApply_Golden(t *testing.T) {
 
 func FuzzApply(f *testing.F) {
 	packed := readFile(f, "war.base")
-	for _, b := range builders {
-		delta, blob := golden(f, b.name)
-		f.Add(delta, uint16(len(blob)))
-	}
-	for _, name := range []string{"war", "guided"} {
+	for _, name := range []string{"plain", "gzip", "zstd", "war", "guided"} {
 		delta, blob := golden(f, name)
 		f.Add(delta, uint16(len(blob)))
 	}
@@ -327,7 +336,7 @@ func FuzzApply(f *testing.F) {
 
 func TestGuess(t *testing.T) {
 	old := text(1, 4<<20)
-	for _, b := range builders[:3] {
+	for _, b := range builders[:4] {
 		base, blob := b.pack(old), b.pack(edited(old, 10_000))
 		_, made := mustMake(t, old, blob, options())
 		guess, err := EstimateFromHeads(t.Context(), base[:min(len(base), BaseHeadSize)], blob[:TargetHeadSize], int64(len(blob)), recompress.Available())

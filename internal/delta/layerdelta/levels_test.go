@@ -3,6 +3,7 @@ package layerdelta
 import (
 	"archive/zip"
 	"bytes"
+	"compress/gzip"
 	"compress/zlib"
 	"context"
 	"encoding/binary"
@@ -99,7 +100,13 @@ func TestMake_LeavesStreams(t *testing.T) {
 // Streams that differ only at their ends have a smaller difference while they are packed.
 func TestMake_KeepsTheSmallerVersion(t *testing.T) {
 	file := func(end string) []byte {
-		return append([]byte("tar"), gzipped([]int{2}, append(text(1, 900_000), end...))...)
+		b := bytes.NewBufferString("tar")
+		w, _ := gzip.NewWriterLevel(b, 2)
+		w.Write(text(1, 900_000))
+		w.Flush()
+		w.Write([]byte(end))
+		w.Close()
+		return b.Bytes()
 	}
 	older := options()
 	older.Libraries = recompress.Available()

@@ -2,7 +2,6 @@ package recompress
 
 import (
 	"bytes"
-	stdflate "compress/flate"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -62,7 +61,7 @@ const (
 // The columns are name, library, level, cuts, header and speed.
 var specs = [...]spec{
 	0:  {name: "no encoder"},
-	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, noCuts, goFastHeader, 85},
+	1:  {name: "gzip of Go up to 1.26 at level 1"}, // reserved: the package reflate has a model of it
 	2:  {"gzip of Go 1.27 at level 1, as crane and ko write it", klauspostFlate, 1, noCuts, goFastHeader, 140},
 	3:  {"gzip of Go 1.27, as Docker and BuildKit write it", klauspostFlate, 6, noCuts, goHeader, 70},
 	4:  {"pgzip, as Podman writes it", klauspostFlate, 5, parallelCuts, pgzipHeader, 80},
@@ -95,7 +94,7 @@ func (e Encoder) Speed() float64 { return e.spec().speed * 1e6 }
 
 // check returns an error if the encoder is unknown, or its library is not [Available].
 func (e Encoder) check() error {
-	if e.id == 0 || int(e.id) >= len(specs) {
+	if int(e.id) >= len(specs) || e.Needs() == 0 {
 		return fmt.Errorf("unknown encoder %d", e.id)
 	}
 	if Available()&e.Needs() == 0 {
@@ -107,10 +106,7 @@ func (e Encoder) check() error {
 // newWriter returns the library's compressor. For gzip it writes only the deflate stream, without header and
 // trailer.
 func (s *spec) newWriter(w io.Writer) (io.WriteCloser, error) {
-	switch s.library {
-	case goFlate:
-		return stdflate.NewWriter(w, s.level)
-	case klauspostFlate:
+	if s.library == klauspostFlate {
 		return flate.NewWriter(w, s.level)
 	}
 	return zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.EncoderLevel(s.level)), zstd.WithEncoderConcurrency(1))

@@ -12,9 +12,9 @@ import (
 type Set uint64
 
 const (
-	goFlate Set = 1 << iota
-	_           // reserved: klauspost/flate 1.18.2 to 1.20.3
-	_           // reserved: klauspost/zstd 1.16.7 to 1.20.2
+	_ Set = 1 << iota // reserved: compress/flate of Go up to 1.26
+	_                 // reserved: klauspost/flate 1.18.2 to 1.20.3
+	_                 // reserved: klauspost/zstd 1.16.7 to 1.20.2
 	klauspostFlate
 	klauspostZstd
 )
@@ -30,7 +30,6 @@ var libraries = [...]struct {
 	bit       Set
 	name, sum string
 }{
-	{goFlate, "compress/flate of Go up to 1.26", "02749d1fcc0259f9a377c69bf3c80d1f949931f9144d72ad98e65a64f3ce4e7d"},
 	{klauspostFlate, "klauspost/flate 1.20.5", "a86cb374102531aaf2ddb31bb16805bc5ed3655db463c206656bf7e66bc5e544"},
 	{klauspostZstd, "klauspost/zstd 1.20.5", "879118b416a3af71be2561e145c77634c92178df0368d81264b76c1dd4e6973d"},
 }

@@ -7,7 +7,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"go/build"
 	"io"
 	"math/rand/v2"
 	"os"
@@ -20,13 +19,13 @@ import (
 
 const all = ^Set(0)
 
+// firstEncoder is the lowest ID that is not reserved.
+const firstEncoder = 2
+
 var pgzip = Encoder{4}
 
 func TestAvailable(t *testing.T) {
-	lost := (goFlate | klauspostFlate | klauspostZstd) &^ Available()
-	if slices.Contains(build.Default.ReleaseTags, "go1.27") {
-		lost &^= goFlate
-	}
+	lost := (klauspostFlate | klauspostZstd) &^ Available()
 	if lost != 0 {
 		t.Fatalf("This build has lost %v. Give the new release of that library a new bit and sum, write the golden files "+
 			"again, and update docs/deltas.md. Never change a sum: other sites rely on it.",
@@ -39,12 +38,6 @@ func must[T any](v T, err error) T {
 		panic(err)
 	}
 	return v
-}
-
-func need(t testing.TB, e Encoder) {
-	if e.Needs()&Available() == 0 {
-		t.Skip("this build does not have", e.Needs())
-	}
 }
 
 func split(e Encoder, blob []byte) (plain, recipe []byte, err error) {
@@ -80,14 +73,13 @@ func gzipped(text []byte, level int, name string) []byte {
 // The blobs in testdata were written by the releases that their names give. Those of other releases need edits.
 func TestGolden(t *testing.T) {
 	names := must(filepath.Glob("testdata/*.recipe"))
-	if len(names) < len(specs)-1 {
+	if len(names) < len(specs)-firstEncoder {
 		t.Fatal("too few golden files:", names)
 	}
 	for _, name := range names {
 		t.Run(filepath.Base(name), func(t *testing.T) {
 			recipe, blob := must(os.ReadFile(name)), must(os.ReadFile(strings.TrimSuffix(name, ".recipe")))
 			want, text := Encoder{recipe[1]}, must(unpackAll(blob))
-			need(t, want)
 			if got, err := join(text, recipe); err != nil || !bytes.Equal(got, blob) {
 				t.Fatal("Join wrote another blob:", err)
 			}
@@ -111,10 +103,9 @@ func TestGolden(t *testing.T) {
 
 func TestSizes(t *testing.T) {
 	text := bytes.Repeat(testVector(5000), 500)
-	for id := 1; id < len(specs); id++ {
+	for id := firstEncoder; id < len(specs); id++ {
 		e := Encoder{byte(id)}
 		t.Run(e.String(), func(t *testing.T) {
-			need(t, e)
 			for _, n := range []int{0, 1, 1024, chunkSize, 2*chunkSize + 1} {
 				blob := must(e.predict(text[:n], true))
 				if _, ok := Identify(blob, all); !ok && n > 0 {
@@ -248,7 +239,7 @@ func TestUnpack(t *testing.T) {
 }
 
 func FuzzSplit(f *testing.F) {
-	for id := 1; id < len(specs); id++ {
+	for id := firstEncoder; id < len(specs); id++ {
 		f.Add(must(Encoder{byte(id)}.predict(testVector(1000), true)))
 	}
 	f.Fuzz(func(t *testing.T, blob []byte) {

@@ -126,15 +126,10 @@ func (c *codec) encode(s *segment) error {
 // encodeWithExactModel tries the models in order, until one fits. It gives up once the failed passes together have
 // taken twice the work of a complete pass. It then returns errMisfit, and the model that has coded the most tokens.
 func (c *codec) encodeWithExactModel(s *segment) (bestModel int, err error) {
-	lastModel := goFastModel
-	if s.recipeKind == gzipRecipe {
-		lastModel = goFastModel - 1
-	}
-
 	bestModel = genericModel
 	bestTokenCount := -1
 	spentTokens := 0
-	for m := genericModel + 1; m <= lastModel && spentTokens <= 2*len(s.tokens); m++ {
+	for m := genericModel + 1; m <= goFastModel && spentTokens <= 2*len(s.tokens); m++ {
 		if err := c.encodeWith(s, m, exactTolerance); err != errMisfit {
 			return m, err
 		}
@@ -155,7 +150,7 @@ func likelyModel(s *segment) int {
 	}
 
 	isFastBlock := func(it item) bool { return it.tokenCount > 0 && it.size == fastBlockSize }
-	if s.recipeKind == streamsRecipe && slices.ContainsFunc(s.items, isFastBlock) {
+	if slices.ContainsFunc(s.items, isFastBlock) {
 		return goFastModel
 	}
 	return genericModel

@@ -1,8 +1,8 @@
 package reflate
 
-// This file has the model of Go's encoder at level 1, up to Go 1.26. Go's linker compresses debug sections
-// with it. A model imitates an encoder, in order to predict its tokens: literal bytes, and matches that repeat
-// earlier text.
+// This file has the model of Go's encoder at level 1, up to Go 1.26. crane and ko compress layers with it,
+// and Go's linker debug sections. A model imitates an encoder, in order to predict its tokens: literal bytes, and
+// matches that repeat earlier text.
 //
 // That encoder has no hash chains. For each hash of 4 bytes it remembers only the last position, and only of
 // the positions at which it has searched. The longer it finds no match, the more positions it skips between

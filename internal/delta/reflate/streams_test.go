@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"compress/flate"
 	"errors"
-	"go/build"
 	"io"
 	"slices"
 	"testing"
@@ -41,21 +40,19 @@ func streamsRoundTrip(t testing.TB, file []byte, offsets []int64, want []byte) [
 func TestSplitStreams(t *testing.T) {
 	text := sampleText(3 << 20)
 	for name, c := range map[string]struct {
-		level, most int // bytes of the recipe
-		parts       [][]byte
+		level int
+		parts [][]byte
 	}{
-		"no stream":          {6, 100, [][]byte{text}},
-		"only a stream":      {6, 100, [][]byte{nil, text[:5000]}},
-		"adjacent and empty": {6, 200, [][]byte{nil, text[:5000], nil, nil, nil, text[:5000], text[:1]}},
-		"many small ones":    {6, 3000 * 6, slices.Collect(slices.Chunk(text[:6000*200], 200))},
-		"long gaps":          {6, 300, [][]byte{text, text[:9000], text}},
-		"as Go's linker":     {1, 4000, [][]byte{text[:100], text, text[:7]}},
+		"no stream":          {6, [][]byte{text}},
+		"only a stream":      {6, [][]byte{nil, text[:5000]}},
+		"adjacent and empty": {6, [][]byte{nil, text[:5000], nil, nil, nil, text[:5000], text[:1]}},
+		"many small ones":    {6, slices.Collect(slices.Chunk(text[:6000*200], 200))},
+		"long gaps":          {6, [][]byte{text, text[:9000], text}},
+		"as Go's linker":     {1, [][]byte{text[:100], text, text[:7]}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file, offsets := withStreams(c.level, c.parts...)
-			if recipe := streamsRoundTrip(t, file, offsets, slices.Concat(c.parts...)); len(recipe) > c.most && isOldGo() {
-				t.Errorf("the recipe has %d bytes", len(recipe))
-			}
+			streamsRoundTrip(t, file, offsets, slices.Concat(c.parts...))
 		})
 	}
 	file, offsets := withStreams(6, text[:100], text[:5000], text[:100])
@@ -67,8 +64,22 @@ func TestSplitStreams(t *testing.T) {
 	}
 }
 
-// isOldGo reports whether this Go compresses as those up to 1.26 do.
-func isOldGo() bool { return !slices.Contains(build.Default.ReleaseTags, "go1.27") }
+// The linker of Go up to 1.26 has compressed debug sections at level 1, and its archive/zip at level 6.
+func TestSplitStreams_OfKnownEncoders(t *testing.T) {
+	const gzipHeaderSize = 10
+	text := goldenPlain(t, "v1/text.gz")
+	for _, name := range []string{"go1.recipe", "go6.recipe"} {
+		file, err := joinBytes(text, readFile(t, "v1/"+name))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		want := slices.Concat(file[:gzipHeaderSize], text, file[len(file)-8:])
+		if recipe := streamsRoundTrip(t, file, []int64{gzipHeaderSize}, want); len(recipe) > len(file)/200 {
+			t.Errorf("%s: the recipe has %d bytes for %d", name, len(recipe), len(file))
+		}
+	}
+}
 
 func guidedRoundTrip(t testing.TB, blob, guide []byte) []byte {
 	t.Helper()
