@@ -1,6 +1,7 @@
 package main
 
 import (
+	gobuild "go/build"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,6 +15,13 @@ func TestDifference(t *testing.T) {
 		if got := difference([]byte("a\nb\n"), []byte(other)); got != want {
 			t.Errorf("%q: got %q, want %q", other, got, want)
 		}
+	}
+}
+
+// Without the overlay, "make sim" still runs, but a seed no longer repeats its run.
+func TestOverlay_FitsThisGo(t *testing.T) {
+	if _, err := writeOverlay(gobuild.Default.GOROOT, t.TempDir()); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -23,7 +23,9 @@ var edits = []struct{ file, find, with string }{
 	// One seeded generator serves select, timers, maps and math/rand.
 	{"runtime/rand.go", "globalRand.state.Init(*seed)", "*seed = [32]byte{1}; $0"},
 	{"runtime/rand.go", "func rand() uint64 {", "$0 if simDraws() { return simDraw(&sim.values) };"},
-	{"runtime/rand.go", "mp.cheaprand = rand()", "mp.cheaprand = bootstrapRand()"}, // a new thread draws nothing
+	// A new thread draws nothing.
+	{"runtime/rand.go", "mp.cheaprand = uint32(rand())", "mp.cheaprand = uint32(bootstrapRand())"},
+	{"runtime/rand.go", "mp.cheaprand64 = rand()", "mp.cheaprand64 = bootstrapRand()"},
 	{"runtime/select.go", "j := cheaprandn(uint32(norder + 1))", "$0; if simDraws() { j = simChoice(uint32(norder + 1)) }"},
 	{"runtime/time.go", "t.rand = cheaprand()", "$0; if sim.on { t.rand = uint32(simDraw(&sim.choices)) }"},
 	// A select starts its timers in the order of its channels, which must not be that of their addresses.
@@ -53,6 +55,21 @@ var edits = []struct{ file, find, with string }{
 	{mapsDir + "table.go", "package maps", "$0"}, // only for its calls of typ.Hasher
 }
 
+// withoutAddressHashes returns the text of a file with each call of a map's hash function replaced by that of simHash.
+func withoutAddressHashes(file, text string) string {
+	if !strings.HasPrefix(file, mapsDir) {
+		return text
+	}
+
+	// The functions for keys of 8 bytes, which include pointers, have the hash function inline.
+	if file == mapsDir+"runtime_fast64.go" {
+		const inline = "if memHashAESImplemented && UseAeshash {"
+		const key = "abi.NoEscape(unsafe.Pointer(&key))"
+		text = strings.ReplaceAll(text, inline, "if true { hash = simHash(typ, "+key+", m.seed) } else "+inline)
+	}
+	return strings.ReplaceAll(text, "typ.Hasher(", "simHash(typ, ")
+}
+
 // writeOverlay writes edited copies of files of an installed Go to a directory, and returns the argument of -overlay.
 func writeOverlay(goroot, dir string) (string, error) {
 	files := map[string]string{"runtime/turns.go": turns, mapsDir + "pointers.go": pointers}
@@ -63,9 +80,7 @@ func writeOverlay(goroot, dir string) (string, error) {
 			if err != nil {
 				return "", err
 			}
-			if text = string(content); strings.HasPrefix(e.file, mapsDir) {
-				text = strings.ReplaceAll(text, "typ.Hasher(", "simHash(typ, ")
-			}
+			text = withoutAddressHashes(e.file, string(content))
 		}
 		if n := strings.Count(text, e.find); n != 1 {
 			return "", fmt.Errorf("%s has %q %d times, not once", e.file, e.find, n)
