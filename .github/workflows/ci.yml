@@ -22,7 +22,7 @@ jobs:
     # .ci/run installs Debian's packages, and some tests create namespaces or keep their files in memory.
     # They do that only while /dev/shm has 8 GiB free. Its size is a limit, and reserves nothing.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init --tmpfs /dev/shm:exec,size=12g
     env:
       GOCACHE: /go/cache
@@ -33,7 +33,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 22
+          node-version: 26
       - name: Prepare
         id: prepare
         run: |
@@ -62,6 +62,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/...

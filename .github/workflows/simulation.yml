@@ -18,7 +18,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       # Each run has seeds of its own, and a repeated run has the same ones.
       - name: Run 200 fresh seeds

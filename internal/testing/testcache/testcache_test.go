@@ -54,7 +54,7 @@ func TestGoCommand(t *testing.T) {
 	}
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"go.mod": "module sample\ngo 1.26.0\n", "testcache.go": string(source), "sample_test.go": sampleTest,
+		"go.mod": "module sample\ngo 1.27.0\n", "testcache.go": string(source), "sample_test.go": sampleTest,
 		"read": "", "sources/a/old": "",
 	} {
 		write(t, filepath.Join(dir, name), text)

@@ -200,7 +200,7 @@ function boardGrid(view, changeView) {
    */
   function rowOf(app, columns) {
     const key = app.repository + " " + app.name;
-    const row = rows.get(key) ?? { el: h("tr") };
+    const row = rows.get(key) ?? { el: h("tr"), app: undefined, fingerprint: undefined };
     rows.set(key, row);
 
     const release = app.repository ? releaseButton(app.repository, app.tag ?? "") : null;
