@@ -100,7 +100,7 @@ func TestReaders(t *testing.T) {
 		{"an approver rolls back", carol, "POST", steer + "rollback", 403, "this needs the role publisher"},
 		{"a viewer's buttons", eve, "GET", steer + "actions", 200, `"actions":[]`},
 		{"a viewer approves", eve, "POST", steer + "approve", 403, "this needs the role approver"},
-		{"a viewer lists the plans", eve, "GET", "/api/v1/plans", 200, `"names":[]`},
+		{"a viewer lists the plans", eve, "GET", "/api/v1/plans", 200, `"plans":[]`},
 		{"a viewer of another group lists the plans", dan, "GET", "/api/v1/plans", 403, "role viewer"},
 		{"an approver asks for a preview", carol, "POST", "/api/v1/actions/preview?ref=a:1", 403, "role publisher"},
 		{"a viewer of another group reads", dan, "GET", "/api/v1/tree", 403, "in group hq: this needs the role viewer"},

@@ -21,7 +21,7 @@ import (
 const afterApproval = "{name: all, groups: [hq, hq/gd], gates: {before: [approval: {}]}}"
 
 // pushLabelledIndex pushes an index whose annotations name its source, while the config of its image names the commit.
-// It returns that config.
+// The config also has the version and the source of a base image. It returns that config.
 func (s *site) pushLabelledIndex(repo, tag string) (config []byte) {
 	s.t.Helper()
 	manifestOf := func(mediaType, fields string) registry.Manifest {
@@ -32,7 +32,8 @@ func (s *site) pushLabelledIndex(repo, tag string) (config []byte) {
 		return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, mediaType, registry.DigestOf(content), len(content))
 	}
 
-	config = []byte(`{"config":{"Labels":{"org.opencontainers.image.revision":"9fceb02","org.opencontainers.image.version":"22.04"}}}`)
+	config = []byte(`{"config":{"Labels":{"org.opencontainers.image.revision":"9fceb02","org.opencontainers.image.version":"22.04",` +
+		`"org.opencontainers.image.source":"https://git.example.com/base"}}}`)
 	platform := manifestOf(registry.MediaTypeOCIManifest,
 		`"layers":[],"config":`+describe("application/vnd.oci.image.config.v1+json", config))
 	s.pushByDigest(repo, registrytest.Image{Manifest: platform, Blobs: [][]byte{config}})

@@ -108,6 +108,7 @@ func TestParseNamesKeyLineAndMend(t *testing.T) {
 		{"a page with a password", embedded + "http: {pageURL: 'https://a:b@h'}\n", "f.yaml:9: http.pageURL: contains a user"},
 		{"a page with a route", embedded + "http: {pageURL: 'https://h/#/'}\n", "has a query or a fragment"},
 		{"a page with a space", embedded + "http: {pageURL: 'https://h/a b'}\n", "has a character at which chats end a link"},
+		{"a page with a path", embedded + "http: {pageURL: 'https://h/fanout'}\n", "has a path"},
 		{"a long page", embedded + "http: {pageURL: 'https://h/" + strings.Repeat("a", 200) + "'}\n", "has 210 bytes"},
 		{"grace", embedded + "  gc: {grace: -1h}\n", "f.yaml:9: registry.gc.grace: is -1h0m0s"},
 		{"gc interval", embedded + "  gc: {interval: -1s}\n", "f.yaml:9: registry.gc.interval: is -1s"},

@@ -221,6 +221,8 @@ func (c *Config) validatePageURL(v *validator) {
 		v.fail(key, "%q has a query or a fragment; remove everything from the first ? or #", address)
 	case strings.ContainsFunc(address, endsLink):
 		v.fail(key, "%q has a character at which chats end a link; write the address in ASCII, without spaces, quotes or angle brackets", address)
+	case strings.Trim(u.Path, "/") != "":
+		v.fail(key, "%q has a path, but the page works only at the root of a host; remove the path", address)
 	}
 }
 

@@ -28,13 +28,6 @@ type promotionDocument struct {
 	Confirm map[string]string `json:"confirm,omitempty"`
 }
 
-// planList is the document of /api/v1/plans.
-type planList struct {
-	SchemaVersion int `json:"schemaVersion"`
-	// Names are those of the plans that headquarters keeps, sorted.
-	Names []string `json:"names"`
-}
-
 // startRequestOf returns the request for a form with the fields "ref", "as" and "plan".
 func startRequestOf(form url.Values) *adminv1.StartRolloutRequest {
 	return &adminv1.StartRolloutRequest{
@@ -55,6 +48,8 @@ func startChange(verb string, req *adminv1.StartRolloutRequest) Change {
 func previewChange(verb string, form url.Values) (Change, error) {
 	req := startRequestOf(form)
 	req.DryRun = true
+	// If the rollout exists already, the preview is the only request. It must then publish new signatures.
+	req.PublishReferrers = true
 
 	change := startChange(verb, req)
 	if len(req.GetRefs()) == 0 {
@@ -116,10 +111,5 @@ func listPlans(r *http.Request, reader *Reader) (any, error) {
 	if err := reader.changes().Make(r.Context(), call); err != nil {
 		return nil, err
 	}
-
-	doc := planList{SchemaVersion: view.SchemaVersion, Names: []string{}}
-	for _, plan := range resp.GetPlans() {
-		doc.Names = append(doc.Names, plan.GetName())
-	}
-	return doc, nil
+	return view.PlansOf(resp.GetPlans()), nil
 }

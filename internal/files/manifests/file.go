@@ -12,9 +12,10 @@ import (
 
 // These are the extensions of file names, in lower case.
 var (
-	manifestExtensions    = []string{"yaml", "yml", "json"}
-	archiveExtensions     = []string{"tar", "tgz", "tzst"}
-	compressionExtensions = []string{"gz", "zst", "zstd"}
+	manifestExtensions     = []string{"yaml", "yml", "json"}
+	archiveExtensions      = []string{"tar", "tgz", "tzst"}
+	compressionExtensions  = []string{"gz", "zst", "zstd"}
+	otherArchiveExtensions = []string{"zip", "bz2", "xz", "7z", "rar", "lz4", "tbz2", "txz"}
 )
 
 // file is a layer, or a file in an archive.
@@ -79,6 +80,9 @@ func (f file) isWorthReading(content *bufio.Reader) (bool, error) {
 		return f.mayBeManifest(), nil
 	case formatBinary:
 		return f.isExpected, nil
+	case formatOtherArchive:
+		// Many other files are such archives inside, such as a jar or a model.
+		return f.isExpected || hasExtension(f.name, otherArchiveExtensions), nil
 	}
 	return true, nil
 }

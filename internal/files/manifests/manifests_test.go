@@ -109,6 +109,8 @@ var samples = []struct{ name, layer, images, skipped string }{
 	{"zip", archive("more.zip", "PK\x03\x04", "a.yaml", pod("a")), "[a]",
 		`"more.zip" is packed in a format that fanout does not read; use tar, gzip or zstd`},
 	{"an encrypted file", archive("a.yaml.gpg", program), "[]", `"a.yaml.gpg" ` + isNoText},
+	{"encrypted to text", archive("a.yaml.asc", "-----BEGIN PGP MESSAGE-----\n"), "[]", `"a.yaml.asc" is encrypted, so its images are not known`},
+	{"encrypted by SOPS", archive("a.yaml", pod("ENC[AES256_GCM]")), "[]", `"a.yaml" is encrypted, so its images are not known`},
 }
 
 func TestImages(t *testing.T) {
@@ -194,7 +196,8 @@ func TestImages_OtherLayers(t *testing.T) {
 		{"model.gguf", program, huge, "[]", ""},
 		{"dump.txt", pod("a"), huge, "[]", "more than 16 MiB"},
 		{"bundle.bin", zipped(pod("a")), huge, "[]", "more than 16 MiB"},
-		{"bundle.bin", "\xfd7zXZ\x00", 1, "[]", "is packed in a format"},
+		{"bundle.xz", "\xfd7zXZ\x00", 1, "[]", "is packed in a format"},
+		{"app.jar", "PK\x03\x04", huge, "[]", ""},
 		{"all.tar.br", program, 1, "[]", isNoText},
 		{"", program, 1, "[]", `"sha256:ab" ` + isNoText},
 	} {

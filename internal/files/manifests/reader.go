@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
@@ -200,6 +201,10 @@ func (r *reader) readArchive(f file, data []byte) {
 	}
 }
 
+// encryptedPattern matches a file that gpg or age has encrypted to text, and the name of an image that SOPS has
+// encrypted. It does not match a Secret of SOPS, whose other values are encrypted.
+var encryptedPattern = regexp.MustCompile(`\A\s*-----BEGIN (PGP MESSAGE|AGE )|\bimage"?: *"?ENC\[`)
+
 // readText collects the images in a file that is not packed. It parses each YAML document separately, so that a
 // template does not hide the documents after it.
 func (r *reader) readText(f file, data []byte) {
@@ -210,6 +215,9 @@ func (r *reader) readText(f file, data []byte) {
 	isUnreadable := hasAppendedUTF8 || !isText(text)
 	if isUnreadable && f.isExpected {
 		r.recordFault(f, errors.New("is neither an archive nor a text in UTF-8 or UTF-16; if it has manifests, save it as UTF-8"))
+	}
+	if f.isExpected && encryptedPattern.Match(text) {
+		r.recordFault(f, errors.New("is encrypted, so its images are not known"))
 	}
 	if !f.mayBeManifest() {
 		return

@@ -59,14 +59,12 @@ export function summary(doc, sites) {
   ];
 }
 
-// releaseRow returns the button that starts a release from the page of a ref, or null. A tag that shows another tag's
-// version, as "live" does, is the one to move. Any other tag is the version to promote.
+// releaseRow returns the button that starts a release from the page of a ref, or null.
 function releaseRow(doc) {
   if (doc.ref.includes("@")) return null;
 
   const [repository, tag] = doc.ref.split(":");
-  const followsVersions = Boolean(doc.version || doc.heldVersion);
-  const button = followsVersions ? releaseButton(repository, tag) : releaseButton(repository, "", tag);
+  const button = releaseButton(repository, "", tag);
   return button && h("p", { class: "buttons" }, button);
 }
 

@@ -65,7 +65,8 @@ const maxNamedSites = 20;
  * releaseButton returns the button that opens the dialog, or null if the user may not promote in the repository.
  * @param {string} repository
  * @param {string} tag The tag to move, such as "live". If it is empty, the dialog suggests one.
- * @param {string} [version] The tag to promote. If it is not given, the dialog suggests the newest staged one.
+ * @param {string} [version] The tag to promote. If it is not given, the dialog suggests the newest staged one. If it
+ *   follows the versions, as "live" does, it is the tag to move instead.
  */
 export function releaseButton(repository, tag, version = "") {
   if (!isAllowed("promote", { ref: repository })) {
@@ -96,7 +97,7 @@ function versionOption(entry) {
 /**
  * choiceFields returns the inputs for the version, the tag to move and the plan.
  * @param {Image[]} images The newest image is first.
- * @param {string[]} plans
+ * @param {{name: string}[]} plans
  * @param {string} tag
  * @param {string} version
  */
@@ -126,11 +127,14 @@ function choiceFields(images, plans, tag, version) {
     const choose = () => {
       tagInput.value = name;
     };
-    return h("button", { type: "button", class: "chip", "data-tag": name, onclick: choose }, name);
+    return h("button", { type: "button", class: "chip", onclick: choose }, name);
   });
 
-  const planOptions = [h("option", { value: "" }, t("release.plan.default")), plans.map((name) => h("option", {}, name))];
+  const planOptions = [h("option", { value: "" }, t("release.plan.default")), plans.map(({ name }) => h("option", {}, name))];
+  const repository = suggested.ref.slice(0, suggested.ref.indexOf(":"));
+  const command = `fanoutctl promote REPOSITORY:VERSION --to ${repository} --as ${suggestedTag}`;
   return [
+    versions.length === 0 ? h("p", { class: "callout" }, t("release.elsewhere"), " ", h("code", {}, command)) : null,
     h("label", {}, t("release.version"), versionSelect),
     h("label", {}, t("release.as"), tagInput),
     tagButtons.length > 0 ? h("p", { class: "chips" }, h("span", { class: "quiet" }, t("release.as.known")), tagButtons) : null,
@@ -297,7 +301,7 @@ class ReleaseDialog {
         this.showStatus(t("images.none"));
         return;
       }
-      this.showChoices(choiceFields(images, plans.names, tag, version));
+      this.showChoices(choiceFields(images, plans.plans, tag, version));
     } catch (err) {
       this.showError(textOf(err, "message"));
     }
@@ -334,7 +338,7 @@ class ReleaseDialog {
    */
   showPreview(preview, goBack) {
     const submit = h("button", { class: "act primary", "data-sure": "promote" }, t("release.start"));
-    const back = h("button", { type: "button", "data-back": true, onclick: goBack }, t("release.back"));
+    const back = h("button", { type: "button", onclick: goBack }, t("release.back"));
     const cancel = this.closeButton("act.cancel");
 
     const form = this.formOf(previewFields(preview), [submit, back, cancel], "release.start.failed", async () => {

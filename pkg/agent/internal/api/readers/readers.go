@@ -176,7 +176,10 @@ func (rs *Readers) redirectURL(r *http.Request) string {
 	if rs.conf.OIDC.RedirectURL != "" {
 		return rs.conf.OIDC.RedirectURL
 	}
-	if r.TLS != nil {
+
+	// Behind a proxy that ends TLS, only the page's address shows that the browser uses HTTPS.
+	isBehindProxy := strings.EqualFold(strings.TrimRight(rs.conf.HTTP.PageURL, "/"), "https://"+r.Host)
+	if r.TLS != nil || isBehindProxy {
 		return "https://" + r.Host + config.CallbackPath
 	}
 	return "http://" + r.Host + config.CallbackPath

@@ -59,22 +59,23 @@ type imageConfig struct {
 func (pl *Planner) readLabels(ctx context.Context, repository, digest string) (_ *adminv1.ImageVersion, isComplete bool) {
 	version := &adminv1.ImageVersion{Digest: digest}
 
+	var index manifest
 	m, ok := pl.readParsedManifest(ctx, repository, digest)
 	if ok && m.isIndex() {
-		applyLabels(version, "" /* created */, m.Annotations)
-		m, ok = pl.readParsedManifest(ctx, repository, m.representativeImage())
-	}
-	if !ok {
-		return version, false
+		index = m
+		m, ok = pl.readParsedManifest(ctx, repository, index.representativeImage())
 	}
 
-	applyLabels(version, "" /* created */, m.Annotations)
-	if m.isIndex() || m.Config.Digest == "" {
-		return version, true // an index inside an index is not followed
+	// An index inside an index has no config, and is not followed.
+	var config imageConfig
+	if ok && m.Config.Digest != "" {
+		config, ok = pl.readImageConfig(ctx, repository, m.Config.Digest)
 	}
 
-	c, ok := pl.readImageConfig(ctx, repository, m.Config.Digest)
-	applyLabels(version, c.Created, c.Config.Labels)
+	// The annotations come last, since an image inherits the labels of its base, but not its annotations.
+	applyLabels(version, config.Created, config.Config.Labels)
+	applyLabels(version, config.Created, index.Annotations)
+	applyLabels(version, config.Created, m.Annotations)
 	return version, ok
 }
 
@@ -148,8 +149,7 @@ func (pl *Planner) readImageConfig(ctx context.Context, repository, digest strin
 }
 
 // applyLabels copies the version, the source, its revision and the build time from labels or annotations to v.
-// created is the build time in the image's config, and may be empty. New values replace earlier ones, since the
-// labels of an image are more precise than the annotations of its index.
+// created is the build time in the image's config, and may be empty. New values replace earlier ones.
 func applyLabels(v *adminv1.ImageVersion, created string, labels map[string]string) {
 	version := phrase.PrintableLine(labels[labelVersion], maxLabelLength)
 	revision := phrase.PrintableLine(labels[labelRevision], maxLabelLength)

@@ -110,16 +110,20 @@ func sourceRepository(item *catalogv1.RolloutItem) string {
 	return cmp.Or(item.GetSourceRepository(), item.GetRepository())
 }
 
-// useTagsAsVersions gives each image of a change that has no version label a substitute: the tag from which it
-// is or was promoted.
+// useTagsAsVersions names each image of a change by its numbered tag, as the rollout's title will. An image without one
+// keeps its version label. If it has none, it gets the tag from which it is or was promoted.
 func useTagsAsVersions(change *adminv1.VersionChange, item *catalogv1.RolloutItem, tags *overview.Versions) {
-	// "1.4 --as live" and "1.4" both give the version 1.4, but "latest" alone gives no version.
-	if item.GetSourceTag() != item.GetTag() || versionPattern.MatchString(item.GetTag()) {
+	switch {
+	case versionPattern.MatchString(item.GetSourceTag()):
+		change.To.Version = item.GetSourceTag()
+	case item.GetSourceTag() != item.GetTag(): // "latest" alone gives no version
 		change.To.Version = cmp.Or(change.GetTo().GetVersion(), item.GetSourceTag())
 	}
+
+	ref := destinationRef(item)
 	for _, current := range change.GetNow() {
-		sourceTag := tags.SourceTag(destinationRef(item), current.GetImage().GetDigest())
-		current.Image.Version = cmp.Or(current.GetImage().GetVersion(), sourceTag)
+		image := current.GetImage()
+		image.Version = cmp.Or(tags.Of(ref, image.GetDigest()), image.GetVersion(), tags.SourceTag(ref, image.GetDigest()))
 	}
 }
 

@@ -16,6 +16,8 @@ func limitVersions(all map[string]*adminv1.RolloutVersions, rollouts []*catalogv
 			continue
 		}
 
+		// The previous release may have gone only to other regions.
+		versions.PreviousRelease = ""
 		for i, change := range versions.GetChanges() {
 			change.Now = withDescriptions(desired.ReplacedImages(rollout, i), change.GetNow())
 		}
