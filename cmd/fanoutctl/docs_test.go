@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/internal/flaghelp"
 	"github.com/fanout-io/fanout/internal/testing/manual"
 )
 
@@ -19,7 +20,9 @@ var update = flag.Bool("update", false, "write the help to docs/reference/comman
 
 // TestDocs_Reference: the reference of commands has the current help.
 func TestDocs_Reference(t *testing.T) {
-	manual.CheckCommands(t, newApp(nil, nil, nil, func(string) string { return "" }).rootCommand(), *update)
+	root := newApp(nil, nil, nil, func(string) string { return "" }).rootCommand()
+	flaghelp.Shorten(root)
+	manual.CheckCommands(t, root, *update)
 }
 
 // words splits a command as a shell does, as far as the documents need it: quotes, a comment, a pipe.

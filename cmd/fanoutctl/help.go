@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/internal/flaghelp"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -69,6 +70,7 @@ func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 		}
 		fmt.Fprint(root.OutOrStdout(), rootHelpText(root, daily))
 	})
+	flaghelp.Install(root)
 }
 
 // rootHelpText returns the top-level help. It describes the daily commands, which must be the first of root's

@@ -250,9 +250,6 @@ func flagError(cmd *cobra.Command, err error) error {
 	numErr := new(strconv.NumError)
 	if errors.As(err, &numErr) {
 		text := fmt.Sprintf("%q is not a valid number", numErr.Num)
-		if numErr.Func == "ParseBool" {
-			text = fmt.Sprintf("%q is neither true nor false", numErr.Num)
-		}
 		return errors.New(strings.Replace(err.Error(), numErr.Error(), text, 1))
 	}
 	return err

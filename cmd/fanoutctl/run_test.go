@@ -66,7 +66,7 @@ func TestWrongNumbers(t *testing.T) {
 	for args, want := range map[string]string{
 		"tree --depth x": `"x" is not a valid number`, "tree --depth -1": "0 for all",
 		"tree --depth 99999999999999999999": `"99999999999999999999" is not a valid number`,
-		"tree --watch=maybe":                `"maybe" is neither true nor false`,
+		"tree --watch=maybe":                "must be true or false",
 	} {
 		r := runCtl(t, append([]string{"--server", "127.0.0.1:1"}, strings.Fields(args)...)...)
 		if r.code != exitUsage || !strings.Contains(r.err, want) || strings.Contains(r.err, "strconv") {

@@ -5,6 +5,7 @@ import (
 	"io"
 	"testing"
 
+	"github.com/fanout-io/fanout/cmd/internal/flaghelp"
 	"github.com/fanout-io/fanout/internal/testing/manual"
 )
 
@@ -12,5 +13,7 @@ var update = flag.Bool("update", false, "write the help to docs/reference/comman
 
 // TestDocs_Reference: the reference of commands has the current help.
 func TestDocs_Reference(t *testing.T) {
-	manual.CheckCommands(t, rootCommand(io.Discard), *update)
+	root := rootCommand(io.Discard)
+	flaghelp.Shorten(root)
+	manual.CheckCommands(t, root, *update)
 }

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/term"
 	"google.golang.org/grpc/grpclog"
 
+	"github.com/fanout-io/fanout/cmd/internal/flaghelp"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/internal/transport/deflate"
@@ -116,6 +117,7 @@ func rootCommand(stderr io.Writer) *cobra.Command {
 
 	cmd.AddCommand(joinCommand(stderr), podCommand(stderr))
 	cmd.CompletionOptions.DisableDefaultCmd = true
+	flaghelp.Install(cmd)
 	return cmd
 }
 
