@@ -107,7 +107,14 @@ func TestPromote(t *testing.T) {
 
 	exactRef := "shop/web:2.4.1@" + aRollout().GetItems()[0].GetTarget().GetDigest()
 	want := []proto.Message{
-		&adminv1.StartRolloutRequest{Refs: []string{"shop/web:2.4.1"}, As: "stable", StoredPlan: "prod", AcceptRunning: true, DryRun: true},
+		&adminv1.StartRolloutRequest{
+			Refs:             []string{"shop/web:2.4.1"},
+			As:               "stable",
+			StoredPlan:       "prod",
+			AcceptRunning:    true,
+			DryRun:           true,
+			PublishReferrers: true,
+		},
 		&adminv1.StartRolloutRequest{Refs: []string{exactRef}, As: "stable", StoredPlan: "prod", AcceptRunning: true, RolloutId: confirm.Get("id")},
 	}
 	if diff := cmp.Diff(want, who.take(), protocmp.Transform()); diff != "" {

@@ -77,7 +77,8 @@ func (f file) isWorthReading(content *bufio.Reader) (bool, error) {
 
 	switch formatOf(head) {
 	case formatText:
-		return f.mayBeManifest(), nil
+		isEncrypted := f.isExpected && encryptedPattern.Match(head)
+		return f.mayBeManifest() || isEncrypted, nil
 	case formatBinary:
 		return f.isExpected, nil
 	case formatOtherArchive:
