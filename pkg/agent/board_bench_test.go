@@ -34,6 +34,10 @@ func BenchmarkBoard(b *testing.B) {
 	defer cancel()
 	attachProvinces(b, ctx, hq)
 
+	// The first span ends the work on the release, such as the holds of its images.
+	b.ReportMetric(percentOfCore(), "%cpu-settling")
+	b.ReportMetric(percentOfCore(), "%cpu-idle")
+
 	began := time.Now()
 	var opened sync.WaitGroup
 	for range 20 {
@@ -46,11 +50,16 @@ func BenchmarkBoard(b *testing.B) {
 	opened.Wait()
 	b.ReportMetric(float64(time.Since(began).Milliseconds()), "ms-first")
 
+	b.ReportMetric(percentOfCore(), "%cpu")
+	b.ReportMetric(0, "ns/op")
+}
+
+// percentOfCore returns how much processor time the process uses in the next 20 seconds.
+func percentOfCore() float64 {
 	const length = 20 * time.Second
 	before := processorTime()
 	<-time.After(length)
-	b.ReportMetric(100*(processorTime()-before).Seconds()/length.Seconds(), "%cpu")
-	b.ReportMetric(0, "ns/op")
+	return 100 * (processorTime() - before).Seconds() / length.Seconds()
 }
 
 // openBoard watches the feeds of the board until ctx ends. It returns when the last application has arrived.
