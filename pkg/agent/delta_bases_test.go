@@ -3,7 +3,9 @@ package agent
 import (
 	"archive/zip"
 	"bytes"
+	"compress/flate"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"path/filepath"
@@ -170,7 +172,8 @@ func testDeltaOneLargeStream(t *testing.T) {
 		hq.waitDeliveredEverywhere(ref, digest)
 	}
 	const deltaBytes = `fanout_transfer_link_bytes_total{reason="delta"}`
-	if sumMetric(layersRebuilt, gd, hn) != 2 || sumMetric(deltaBytes, gd) > 5000 || sumMetric(wholeBytes, gd) > sumMetric(wholeBytes, hn) {
+	onlyUnpackingHelps := sumMetric(deltaBytes, gd) <= 5000 && sumMetric(deltaBytes, hn) > 100_000
+	if sumMetric(layersRebuilt, gd, hn) != 2 || !onlyUnpackingHelps || sumMetric(wholeBytes, gd) > sumMetric(wholeBytes, hn) {
 		t.Errorf("%v layers were rebuilt, from %v and %v bytes", sumMetric(layersRebuilt, gd, hn), sumMetric(deltaBytes, gd), sumMetric(deltaBytes, hn))
 	}
 }
@@ -199,10 +202,28 @@ func testDeltaOutdatedDisk(t *testing.T) {
 func jarLayer(version int) []byte {
 	var jar bytes.Buffer
 	w := zip.NewWriter(&jar)
+	// At other levels, the encoder would store a text without matches as it is.
+	w.RegisterCompressor(zip.Deflate, func(out io.Writer) (io.WriteCloser, error) { return flate.NewWriter(out, flate.HuffmanOnly) })
 	f, _ := w.Create("data")
-	fmt.Fprintf(f, "%s %x", strings.Repeat("v", version), registrytest.Bytes(1, mib/2))
+	fmt.Fprintf(f, "%s %s", strings.Repeat("v", version), textWithoutMatches(mib/2))
 	_ = w.Close()
 	return jar.Bytes()
+}
+
+// textWithoutMatches returns letters in which no four occur twice in the same order. All encoders write the same tokens
+// for them. So the recipe is as small as that of a real jar, although fanout has no model of the encoder of archive/zip.
+func textWithoutMatches(size int) []byte {
+	text := []byte("text")
+	seen := map[[4]byte]bool{}
+	for _, random := range registrytest.Bytes(1, size) {
+		longer := append(text, 'A'+random%50)
+		last := [4]byte(longer[len(longer)-4:])
+		if !seen[last] {
+			seen[last] = true
+			text = longer
+		}
+	}
+	return text
 }
 
 // TestDelta_CrashInRebuild: a site crashes while it applies a delta with opened streams. It leaves no files behind,

@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // besideOneHarbor starts the members a, b and c of a group, and other sites.
@@ -138,6 +139,16 @@ func testOneHarborReleaseWithoutMember(t *testing.T) {
 	a, b := g.members[0], g.members[1]
 	digest := a.push("app/web:1", image(200, 1))
 	a.waitDeliveredEverywhere("app/web:1", digest)
+	// In the group's first seconds, the members may still have different names for their storage. Only the same name
+	// proves that a member that is down shares it.
+	eventually(t, "the members agree on the name", func() error {
+		members := b.agent.Node.Catalog().Members()
+		differs := func(m *catalogv1.Member) bool { return m.GetShared() == "" || m.GetShared() != members[0].GetShared() }
+		if slices.ContainsFunc(members, differs) {
+			return fmt.Errorf("the members are %v", members)
+		}
+		return nil
+	})
 	a.host.PowerOff()
 	a.kill()
 	b.waitSiteState("a", "unreachable")
