@@ -204,9 +204,13 @@ func (d *badDay) runBeside(t *site, saved []byte) {
 	if len(healed) == len(d.sites) {
 		d.awaitCause(hq, "second-headquarters")
 	}
+	// The action that has locked a member may itself wait for an absent group.
+	locked := d.unblock()
 	for _, member := range hq.sites {
 		defer d.lock(member.name)()
 	}
+	locked()
+
 	restarted := d.impair(hq)
 	for _, member := range hq.sites {
 		member.stop()

@@ -45,7 +45,7 @@ var (
 	leftoverTag      = newExcuse("explained: a purge or a rollback names a group that has dropped the repository, or forgotten the tag")
 	purgeKept        = newExcuse("explained: a purge does not complete, since another tag or a new push has the image")
 	removalsApproved = newExcuse("explained: a lower keep from headquarters removes ten tags or more, and is approved")
-	deletionHeld     = newExcuse("explained: the deletion of a promoted tag waits for a person")
+	deletionHeld     = newExcuse("explained: the deletion of a promoted tag, or of too many tags, waits for a person")
 	pushOvertaken    = newExcuse("explained: a push of an earlier image loses to an overlapping order")
 	conflictSettled  = newExcuse("explained: a push that overlaps another order is listed as a conflict")
 	rollbackOverlaps = newExcuse("explained: a rollback that overlaps other orders returns to another earlier image")

@@ -90,6 +90,14 @@ func (t *site) deleteByRetention(f *ref) {
 	})
 }
 
+// exceedsDeleteLimit reports whether the registries have deleted more tags than publish.deleteLimit allows by default
+// within an hour. s.mu is held.
+func (s *sim) exceedsDeleteLimit() bool {
+	const defaultLimit = 10
+	deleted := filter(s.allRefs(), func(f *ref) bool { return f.deletedByRetention })
+	return !s.expires && len(deleted) > defaultLimit
+}
+
 // awaitDeletion waits for the result of a deletion in some registries. A person decides about one that is held.
 func (s *sim) awaitDeletion(r *rand.Rand, o *order, at []*site) {
 	f, restored := o.ref, false
@@ -107,8 +115,9 @@ func (s *sim) awaitDeletion(r *rand.Rand, o *order, at []*site) {
 	}
 	s.until("the catalog knows of the deletion of "+f.name, func() error {
 		if s.is(func() bool { return slices.ContainsFunc(s.hq().sites, isHeld) }) {
-			if !s.excused(deletionHeld, s.is(func() bool { return len(f.rollouts) > 0 })) {
-				s.fail("explained: the deletion of %s waits, although it was never promoted", f)
+			needsPerson := func() bool { return len(f.rollouts) > 0 || s.exceedsDeleteLimit() }
+			if !s.excused(deletionHeld, s.is(needsPerson)) {
+				s.fail("explained: the deletion of %s waits, although it was never promoted, and few tags were deleted", f)
 			}
 			decide := send(s.hq(), (*process).AllowDeletions, &adminv1.AllowDeletionsRequest{Refs: []string{f.name}})
 			if restored || r.IntN(2) == 0 {
