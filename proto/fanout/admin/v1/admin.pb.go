@@ -1956,9 +1956,11 @@ type TreeMember struct {
 	// standby means that the site is a standby of headquarters.
 	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
 	// robots are the differences between the site's Harbor and the pull accounts.
-	Robots        []*v1.RobotDifference `protobuf:"bytes,221,rep,name=robots,proto3" json:"robots,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Robots []*v1.RobotDifference `protobuf:"bytes,221,rep,name=robots,proto3" json:"robots,omitempty"`
+	// package_version is the version of the installed package. It is empty if that is the running version.
+	PackageVersion string `protobuf:"bytes,240,opt,name=package_version,json=packageVersion,proto3" json:"package_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TreeMember) Reset() {
@@ -2297,6 +2299,13 @@ func (x *TreeMember) GetRobots() []*v1.RobotDifference {
 		return x.Robots
 	}
 	return nil
+}
+
+func (x *TreeMember) GetPackageVersion() string {
+	if x != nil {
+		return x.PackageVersion
+	}
+	return ""
 }
 
 // WhereRequest names one ref.
@@ -3232,7 +3241,9 @@ type WhyResponse struct {
 	// answer_sentence is the text of answer in a form that can be translated.
 	AnswerSentence *v1.Sentence `protobuf:"bytes,60,opt,name=answer_sentence,json=answerSentence,proto3" json:"answer_sentence,omitempty"`
 	// mend_sentence is the text of mend in a form that can be translated.
-	MendSentence  *v1.Sentence `protobuf:"bytes,61,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
+	MendSentence *v1.Sentence `protobuf:"bytes,61,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
+	// log has the last lines of the log of a version of fanout that the site has taken back.
+	Log           []string `protobuf:"bytes,70,rep,name=log,proto3" json:"log,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3375,6 +3386,13 @@ func (x *WhyResponse) GetAnswerSentence() *v1.Sentence {
 func (x *WhyResponse) GetMendSentence() *v1.Sentence {
 	if x != nil {
 		return x.MendSentence
+	}
+	return nil
+}
+
+func (x *WhyResponse) GetLog() []string {
+	if x != nil {
+		return x.Log
 	}
 	return nil
 }
@@ -15780,7 +15798,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x17\n" +
 	"\akept_at\x18\x03 \x03(\tR\x06keptAt\x120\n" +
-	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xe3\x0e\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x8d\x0f\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -15831,7 +15849,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
 	"catchingUp\x12\x19\n" +
 	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x128\n" +
-	"\x06robots\x18\xdd\x01 \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\"\x83\x01\n" +
+	"\x06robots\x18\xdd\x01 \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\x12(\n" +
+	"\x0fpackage_version\x18\xf0\x01 \x01(\tR\x0epackageVersion\"\x83\x01\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -15915,7 +15934,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"WhyRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x12\n" +
-	"\x04here\x18\x03 \x01(\bR\x04here\"\xae\x04\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"\xc0\x04\n" +
 	"\vWhyResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x16\n" +
@@ -15934,7 +15953,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"exactCause\x12\x18\n" +
 	"\aversion\x182 \x01(\tR\aversion\x12A\n" +
 	"\x0fanswer_sentence\x18< \x01(\v2\x18.fanout.tree.v1.SentenceR\x0eanswerSentence\x12=\n" +
-	"\rmend_sentence\x18= \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\"\xc2\a\n" +
+	"\rmend_sentence\x18= \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\x12\x10\n" +
+	"\x03log\x18F \x03(\tR\x03log\"\xc2\a\n" +
 	"\x06WhyHop\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04root\x18\x02 \x01(\tR\x04root\x12\x16\n" +

@@ -30,6 +30,95 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// State is how far a site has got with a build.
+type Upgrade_State int32
+
+const (
+	// STATE_UNSPECIFIED means that the site does not know yet what headquarters wants.
+	Upgrade_STATE_UNSPECIFIED Upgrade_State = 0
+	// STATE_OFF means that the site can take no build, for example because its file of keys is damaged.
+	Upgrade_STATE_OFF Upgrade_State = 1
+	// STATE_IDLE means that headquarters has no build for the site.
+	Upgrade_STATE_IDLE Upgrade_State = 2
+	// STATE_FETCHING means that the site is fetching the build.
+	Upgrade_STATE_FETCHING Upgrade_State = 3
+	// STATE_STAGED means that the program is verified and on the disk, and may not start yet.
+	Upgrade_STATE_STAGED Upgrade_State = 4
+	// STATE_WAITING means that the site starts the build when it is its turn.
+	Upgrade_STATE_WAITING Upgrade_State = 5
+	// STATE_TRIAL means that the build has started, and has not passed its trial yet.
+	Upgrade_STATE_TRIAL Upgrade_State = 6
+	// STATE_RUNNING means that the build has passed its trial, and that the site can still go back.
+	Upgrade_STATE_RUNNING Upgrade_State = 7
+	// STATE_CURRENT means that the site has this version or a newer one for good.
+	Upgrade_STATE_CURRENT Upgrade_State = 8
+	// STATE_RETURNING means that the site runs the build, and goes back when it is its turn.
+	Upgrade_STATE_RETURNING Upgrade_State = 9
+	// STATE_TAKEN_BACK means that the build has failed, and that the previous version runs again.
+	Upgrade_STATE_TAKEN_BACK Upgrade_State = 10
+	// STATE_REFUSED means that the site does not start the build, for example because of its signature.
+	Upgrade_STATE_REFUSED Upgrade_State = 11
+)
+
+// Enum value maps for Upgrade_State.
+var (
+	Upgrade_State_name = map[int32]string{
+		0:  "STATE_UNSPECIFIED",
+		1:  "STATE_OFF",
+		2:  "STATE_IDLE",
+		3:  "STATE_FETCHING",
+		4:  "STATE_STAGED",
+		5:  "STATE_WAITING",
+		6:  "STATE_TRIAL",
+		7:  "STATE_RUNNING",
+		8:  "STATE_CURRENT",
+		9:  "STATE_RETURNING",
+		10: "STATE_TAKEN_BACK",
+		11: "STATE_REFUSED",
+	}
+	Upgrade_State_value = map[string]int32{
+		"STATE_UNSPECIFIED": 0,
+		"STATE_OFF":         1,
+		"STATE_IDLE":        2,
+		"STATE_FETCHING":    3,
+		"STATE_STAGED":      4,
+		"STATE_WAITING":     5,
+		"STATE_TRIAL":       6,
+		"STATE_RUNNING":     7,
+		"STATE_CURRENT":     8,
+		"STATE_RETURNING":   9,
+		"STATE_TAKEN_BACK":  10,
+		"STATE_REFUSED":     11,
+	}
+)
+
+func (x Upgrade_State) Enum() *Upgrade_State {
+	p := new(Upgrade_State)
+	*p = x
+	return p
+}
+
+func (x Upgrade_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Upgrade_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_tree_v1_tree_proto_enumTypes[0].Descriptor()
+}
+
+func (Upgrade_State) Type() protoreflect.EnumType {
+	return &file_fanout_tree_v1_tree_proto_enumTypes[0]
+}
+
+func (x Upgrade_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Upgrade_State.Descriptor instead.
+func (Upgrade_State) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{74, 0}
+}
+
 // ReportDownRequest names a site whose machine has a problem.
 type ReportDownRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2940,6 +3029,9 @@ type SiteHealth struct {
 	HasClusters bool `protobuf:"varint,230,opt,name=has_clusters,json=hasClusters,proto3" json:"has_clusters,omitempty"`
 	// epoch_checksum is the CRC-32 of the epoch to which revision belongs. Older agents omit it.
 	EpochChecksum uint32 `protobuf:"fixed32,231,opt,name=epoch_checksum,json=epochChecksum,proto3" json:"epoch_checksum,omitempty"`
+	// upgrade is the site's part in upgrades through the tree. It is absent if the site takes none: its machine has
+	// no key for them, it runs in a pod, or its agent is older.
+	Upgrade       *Upgrade `protobuf:"bytes,240,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3427,6 +3519,13 @@ func (x *SiteHealth) GetEpochChecksum() uint32 {
 		return x.EpochChecksum
 	}
 	return 0
+}
+
+func (x *SiteHealth) GetUpgrade() *Upgrade {
+	if x != nil {
+		return x.Upgrade
+	}
+	return nil
 }
 
 // Leftovers are tags that a site still serves, although its group no longer wants them. They include all tags of
@@ -5525,8 +5624,10 @@ type Roster struct {
 	KnownParents *GroupAddresses `protobuf:"bytes,90,opt,name=known_parents,json=knownParents,proto3" json:"known_parents,omitempty"`
 	// known_fallbacks is the same for the fallback parent.
 	KnownFallbacks *GroupAddresses `protobuf:"bytes,91,opt,name=known_fallbacks,json=knownFallbacks,proto3" json:"known_fallbacks,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// upgrade_turn is the member that may stop now to start another version. It is empty if none may.
+	UpgradeTurn   string `protobuf:"bytes,100,opt,name=upgrade_turn,json=upgradeTurn,proto3" json:"upgrade_turn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Roster) Reset() {
@@ -5655,6 +5756,13 @@ func (x *Roster) GetKnownFallbacks() *GroupAddresses {
 		return x.KnownFallbacks
 	}
 	return nil
+}
+
+func (x *Roster) GetUpgradeTurn() string {
+	if x != nil {
+		return x.UpgradeTurn
+	}
+	return ""
 }
 
 // ProposeRequest sends changes to the leader.
@@ -6948,6 +7056,106 @@ func (x *ShownImage) GetGroups() []string {
 	return nil
 }
 
+// Upgrade describes what a site does about a build of fanout itself that headquarters has promoted.
+type Upgrade struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// state is how far the site has got with the build.
+	State Upgrade_State `protobuf:"varint,1,opt,name=state,proto3,enum=fanout.tree.v1.Upgrade_State" json:"state,omitempty"`
+	// digest is the digest of the build's manifest. It is empty if the state is about no build.
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// version is the version of the build. It is empty if that is not known yet.
+	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	// reason explains the state. It is absent if the state says it all.
+	Reason *Sentence `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// revision is the revision of the record on which the site has acted. It is 0 if there is no record.
+	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	// package_version is the version of the installed package. It is empty if that is the running version.
+	PackageVersion string `protobuf:"bytes,6,opt,name=package_version,json=packageVersion,proto3" json:"package_version,omitempty"`
+	// keys are the first four bytes of the SHA-256 of each installed key. They only serve for warnings.
+	Keys          []uint32 `protobuf:"fixed32,7,rep,packed,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Upgrade) Reset() {
+	*x = Upgrade{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Upgrade) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Upgrade) ProtoMessage() {}
+
+func (x *Upgrade) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
+func (*Upgrade) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *Upgrade) GetState() Upgrade_State {
+	if x != nil {
+		return x.State
+	}
+	return Upgrade_STATE_UNSPECIFIED
+}
+
+func (x *Upgrade) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Upgrade) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *Upgrade) GetReason() *Sentence {
+	if x != nil {
+		return x.Reason
+	}
+	return nil
+}
+
+func (x *Upgrade) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Upgrade) GetPackageVersion() string {
+	if x != nil {
+		return x.PackageVersion
+	}
+	return ""
+}
+
+func (x *Upgrade) GetKeys() []uint32 {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
 var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
 
 const file_fanout_tree_v1_tree_proto_rawDesc = "" +
@@ -7162,7 +7370,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x15\n" +
-	"\x13_follows_successors\"\xee\x16\n" +
+	"\x13_follows_successors\"\xa2\x17\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -7234,7 +7442,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"catchingUp\x128\n" +
 	"\tleftovers\x18\xc8\x01 \x01(\v2\x19.fanout.tree.v1.LeftoversR\tleftovers\x12\"\n" +
 	"\fhas_clusters\x18\xe6\x01 \x01(\bR\vhasClusters\x12&\n" +
-	"\x0eepoch_checksum\x18\xe7\x01 \x01(\aR\repochChecksum\"\xc9\x01\n" +
+	"\x0eepoch_checksum\x18\xe7\x01 \x01(\aR\repochChecksum\x122\n" +
+	"\aupgrade\x18\xf0\x01 \x01(\v2\x17.fanout.tree.v1.UpgradeR\aupgrade\"\xc9\x01\n" +
 	"\tLeftovers\x12/\n" +
 	"\x04tags\x18\x01 \x03(\v2\x1b.fanout.tree.v1.LeftoverTagR\x04tags\x12\x1a\n" +
 	"\bunlisted\x18\x02 \x03(\tR\bunlisted\x124\n" +
@@ -7414,7 +7623,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x0eFollowResponse\x12.\n" +
 	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\x12\x1e\n" +
 	"\n" +
-	"last_index\x18\xb4\x01 \x01(\x04R\tlastIndex\"\xea\x04\n" +
+	"last_index\x18\xb4\x01 \x01(\x04R\tlastIndex\"\x8d\x05\n" +
 	"\x06Roster\x12\x18\n" +
 	"\acarrier\x18\x01 \x01(\tR\acarrier\x126\n" +
 	"\amembers\x18\x02 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x126\n" +
@@ -7429,7 +7638,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06cloned\x18< \x01(\tR\x06cloned\x12\x18\n" +
 	"\asenders\x18F \x03(\tR\asenders\x12C\n" +
 	"\rknown_parents\x18Z \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\fknownParents\x12G\n" +
-	"\x0fknown_fallbacks\x18[ \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x0eknownFallbacks\"o\n" +
+	"\x0fknown_fallbacks\x18[ \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x0eknownFallbacks\x12!\n" +
+	"\fupgrade_turn\x18d \x01(\tR\vupgradeTurn\"o\n" +
 	"\x0eProposeRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x123\n" +
@@ -7542,7 +7752,30 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"ShownImage\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\tR\x06groups2\xfe\x06\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\"\xe9\x03\n" +
+	"\aUpgrade\x123\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x1d.fanout.tree.v1.Upgrade.StateR\x05state\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x120\n" +
+	"\x06reason\x18\x04 \x01(\v2\x18.fanout.tree.v1.SentenceR\x06reason\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\x04R\brevision\x12'\n" +
+	"\x0fpackage_version\x18\x06 \x01(\tR\x0epackageVersion\x12\x12\n" +
+	"\x04keys\x18\a \x03(\aR\x04keys\"\xeb\x01\n" +
+	"\x05State\x12\x15\n" +
+	"\x11STATE_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tSTATE_OFF\x10\x01\x12\x0e\n" +
+	"\n" +
+	"STATE_IDLE\x10\x02\x12\x12\n" +
+	"\x0eSTATE_FETCHING\x10\x03\x12\x10\n" +
+	"\fSTATE_STAGED\x10\x04\x12\x11\n" +
+	"\rSTATE_WAITING\x10\x05\x12\x0f\n" +
+	"\vSTATE_TRIAL\x10\x06\x12\x11\n" +
+	"\rSTATE_RUNNING\x10\a\x12\x11\n" +
+	"\rSTATE_CURRENT\x10\b\x12\x13\n" +
+	"\x0fSTATE_RETURNING\x10\t\x12\x14\n" +
+	"\x10STATE_TAKEN_BACK\x10\n" +
+	"\x12\x11\n" +
+	"\rSTATE_REFUSED\x10\v2\xfe\x06\n" +
 	"\vTreeService\x12K\n" +
 	"\x06Attach\x12\x1d.fanout.tree.v1.AttachRequest\x1a\x1e.fanout.tree.v1.AttachResponse(\x010\x01\x12K\n" +
 	"\x06Follow\x12\x1d.fanout.tree.v1.FollowRequest\x1a\x1e.fanout.tree.v1.FollowResponse(\x010\x01\x12J\n" +
@@ -7570,287 +7803,293 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_fanout_tree_v1_tree_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
-	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
-	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
-	(*FindRecordsRequest)(nil),    // 2: fanout.tree.v1.FindRecordsRequest
-	(*FindRecordsResponse)(nil),   // 3: fanout.tree.v1.FindRecordsResponse
-	(*GetTombstonesRequest)(nil),  // 4: fanout.tree.v1.GetTombstonesRequest
-	(*GetTombstonesResponse)(nil), // 5: fanout.tree.v1.GetTombstonesResponse
-	(*GetRecordsRequest)(nil),     // 6: fanout.tree.v1.GetRecordsRequest
-	(*GetRecordsResponse)(nil),    // 7: fanout.tree.v1.GetRecordsResponse
-	(*Trust)(nil),                 // 8: fanout.tree.v1.Trust
-	(*RemindRequest)(nil),         // 9: fanout.tree.v1.RemindRequest
-	(*RemindResponse)(nil),        // 10: fanout.tree.v1.RemindResponse
-	(*VouchRequest)(nil),          // 11: fanout.tree.v1.VouchRequest
-	(*VouchResponse)(nil),         // 12: fanout.tree.v1.VouchResponse
-	(*TunnelRequest)(nil),         // 13: fanout.tree.v1.TunnelRequest
-	(*TunnelHello)(nil),           // 14: fanout.tree.v1.TunnelHello
-	(*TunnelResponse)(nil),        // 15: fanout.tree.v1.TunnelResponse
-	(*AttachRequest)(nil),         // 16: fanout.tree.v1.AttachRequest
-	(*Hello)(nil),                 // 17: fanout.tree.v1.Hello
-	(*Ack)(nil),                   // 18: fanout.tree.v1.Ack
-	(*AttachResponse)(nil),        // 19: fanout.tree.v1.AttachResponse
-	(*Redirect)(nil),              // 20: fanout.tree.v1.Redirect
-	(*Welcome)(nil),               // 21: fanout.tree.v1.Welcome
-	(*Parents)(nil),               // 22: fanout.tree.v1.Parents
-	(*GroupAddresses)(nil),        // 23: fanout.tree.v1.GroupAddresses
-	(*ParentMember)(nil),          // 24: fanout.tree.v1.ParentMember
-	(*Records)(nil),               // 25: fanout.tree.v1.Records
-	(*Heartbeat)(nil),             // 26: fanout.tree.v1.Heartbeat
-	(*CutOff)(nil),                // 27: fanout.tree.v1.CutOff
-	(*Unpublished)(nil),           // 28: fanout.tree.v1.Unpublished
-	(*UnreadRegistry)(nil),        // 29: fanout.tree.v1.UnreadRegistry
-	(*HealthUpdate)(nil),          // 30: fanout.tree.v1.HealthUpdate
-	(*GroupHealth)(nil),           // 31: fanout.tree.v1.GroupHealth
-	(*SiteHealth)(nil),            // 32: fanout.tree.v1.SiteHealth
-	(*Leftovers)(nil),             // 33: fanout.tree.v1.Leftovers
-	(*LeftoverTag)(nil),           // 34: fanout.tree.v1.LeftoverTag
-	(*PullState)(nil),             // 35: fanout.tree.v1.PullState
-	(*RobotDifference)(nil),       // 36: fanout.tree.v1.RobotDifference
-	(*HarborProjects)(nil),        // 37: fanout.tree.v1.HarborProjects
-	(*HarborSettings)(nil),        // 38: fanout.tree.v1.HarborSettings
-	(*AuthorityKeys)(nil),         // 39: fanout.tree.v1.AuthorityKeys
-	(*MemberRemoval)(nil),         // 40: fanout.tree.v1.MemberRemoval
-	(*Safekeeping)(nil),           // 41: fanout.tree.v1.Safekeeping
-	(*Expiry)(nil),                // 42: fanout.tree.v1.Expiry
-	(*Deferred)(nil),              // 43: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 44: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 45: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 46: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 47: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 48: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 49: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 50: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 51: fanout.tree.v1.Trouble
-	(*Sentence)(nil),              // 52: fanout.tree.v1.Sentence
-	(*BlobProgress)(nil),          // 53: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 54: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 55: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 56: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 57: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 58: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 59: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 60: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 61: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 62: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 63: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 64: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 65: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 66: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 67: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 68: fanout.tree.v1.RaftReply
-	(*RecoveryAnswer)(nil),        // 69: fanout.tree.v1.RecoveryAnswer
-	(*RecoveryOrder)(nil),         // 70: fanout.tree.v1.RecoveryOrder
-	(*RecoveryReport)(nil),        // 71: fanout.tree.v1.RecoveryReport
-	(*NewerRef)(nil),              // 72: fanout.tree.v1.NewerRef
-	(*ShownImage)(nil),            // 73: fanout.tree.v1.ShownImage
-	nil,                           // 74: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 75: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 76: fanout.tree.v1.HarborSettings.ChecksumsEntry
-	nil,                           // 77: fanout.tree.v1.Safekeeping.ChecksumsEntry
-	nil,                           // 78: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 79: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 80: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 81: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 82: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 83: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 84: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 85: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 86: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 87: fanout.catalog.v1.Partial
-	(*durationpb.Duration)(nil),   // 88: google.protobuf.Duration
-	(*v1.Ancestor)(nil),           // 89: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 90: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 91: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 92: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 93: google.protobuf.Timestamp
-	(*v1.GroupSite)(nil),          // 94: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 95: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 96: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 97: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 98: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 99: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 100: fanout.catalog.v1.Change
-	(*v1.Budget)(nil),             // 101: fanout.catalog.v1.Budget
+	(Upgrade_State)(0),            // 0: fanout.tree.v1.Upgrade.State
+	(*ReportDownRequest)(nil),     // 1: fanout.tree.v1.ReportDownRequest
+	(*ReportDownResponse)(nil),    // 2: fanout.tree.v1.ReportDownResponse
+	(*FindRecordsRequest)(nil),    // 3: fanout.tree.v1.FindRecordsRequest
+	(*FindRecordsResponse)(nil),   // 4: fanout.tree.v1.FindRecordsResponse
+	(*GetTombstonesRequest)(nil),  // 5: fanout.tree.v1.GetTombstonesRequest
+	(*GetTombstonesResponse)(nil), // 6: fanout.tree.v1.GetTombstonesResponse
+	(*GetRecordsRequest)(nil),     // 7: fanout.tree.v1.GetRecordsRequest
+	(*GetRecordsResponse)(nil),    // 8: fanout.tree.v1.GetRecordsResponse
+	(*Trust)(nil),                 // 9: fanout.tree.v1.Trust
+	(*RemindRequest)(nil),         // 10: fanout.tree.v1.RemindRequest
+	(*RemindResponse)(nil),        // 11: fanout.tree.v1.RemindResponse
+	(*VouchRequest)(nil),          // 12: fanout.tree.v1.VouchRequest
+	(*VouchResponse)(nil),         // 13: fanout.tree.v1.VouchResponse
+	(*TunnelRequest)(nil),         // 14: fanout.tree.v1.TunnelRequest
+	(*TunnelHello)(nil),           // 15: fanout.tree.v1.TunnelHello
+	(*TunnelResponse)(nil),        // 16: fanout.tree.v1.TunnelResponse
+	(*AttachRequest)(nil),         // 17: fanout.tree.v1.AttachRequest
+	(*Hello)(nil),                 // 18: fanout.tree.v1.Hello
+	(*Ack)(nil),                   // 19: fanout.tree.v1.Ack
+	(*AttachResponse)(nil),        // 20: fanout.tree.v1.AttachResponse
+	(*Redirect)(nil),              // 21: fanout.tree.v1.Redirect
+	(*Welcome)(nil),               // 22: fanout.tree.v1.Welcome
+	(*Parents)(nil),               // 23: fanout.tree.v1.Parents
+	(*GroupAddresses)(nil),        // 24: fanout.tree.v1.GroupAddresses
+	(*ParentMember)(nil),          // 25: fanout.tree.v1.ParentMember
+	(*Records)(nil),               // 26: fanout.tree.v1.Records
+	(*Heartbeat)(nil),             // 27: fanout.tree.v1.Heartbeat
+	(*CutOff)(nil),                // 28: fanout.tree.v1.CutOff
+	(*Unpublished)(nil),           // 29: fanout.tree.v1.Unpublished
+	(*UnreadRegistry)(nil),        // 30: fanout.tree.v1.UnreadRegistry
+	(*HealthUpdate)(nil),          // 31: fanout.tree.v1.HealthUpdate
+	(*GroupHealth)(nil),           // 32: fanout.tree.v1.GroupHealth
+	(*SiteHealth)(nil),            // 33: fanout.tree.v1.SiteHealth
+	(*Leftovers)(nil),             // 34: fanout.tree.v1.Leftovers
+	(*LeftoverTag)(nil),           // 35: fanout.tree.v1.LeftoverTag
+	(*PullState)(nil),             // 36: fanout.tree.v1.PullState
+	(*RobotDifference)(nil),       // 37: fanout.tree.v1.RobotDifference
+	(*HarborProjects)(nil),        // 38: fanout.tree.v1.HarborProjects
+	(*HarborSettings)(nil),        // 39: fanout.tree.v1.HarborSettings
+	(*AuthorityKeys)(nil),         // 40: fanout.tree.v1.AuthorityKeys
+	(*MemberRemoval)(nil),         // 41: fanout.tree.v1.MemberRemoval
+	(*Safekeeping)(nil),           // 42: fanout.tree.v1.Safekeeping
+	(*Expiry)(nil),                // 43: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 44: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 45: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 46: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 47: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 48: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 49: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 50: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 51: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 52: fanout.tree.v1.Trouble
+	(*Sentence)(nil),              // 53: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 54: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 55: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 56: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 57: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 58: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 59: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 60: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 61: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 62: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 63: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 64: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 65: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 66: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 67: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 68: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 69: fanout.tree.v1.RaftReply
+	(*RecoveryAnswer)(nil),        // 70: fanout.tree.v1.RecoveryAnswer
+	(*RecoveryOrder)(nil),         // 71: fanout.tree.v1.RecoveryOrder
+	(*RecoveryReport)(nil),        // 72: fanout.tree.v1.RecoveryReport
+	(*NewerRef)(nil),              // 73: fanout.tree.v1.NewerRef
+	(*ShownImage)(nil),            // 74: fanout.tree.v1.ShownImage
+	(*Upgrade)(nil),               // 75: fanout.tree.v1.Upgrade
+	nil,                           // 76: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 77: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 78: fanout.tree.v1.HarborSettings.ChecksumsEntry
+	nil,                           // 79: fanout.tree.v1.Safekeeping.ChecksumsEntry
+	nil,                           // 80: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 81: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 82: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 83: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 84: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 85: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 86: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 87: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 88: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 89: fanout.catalog.v1.Partial
+	(*durationpb.Duration)(nil),   // 90: google.protobuf.Duration
+	(*v1.Ancestor)(nil),           // 91: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 92: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 93: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 94: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 95: google.protobuf.Timestamp
+	(*v1.GroupSite)(nil),          // 96: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 97: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 98: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 99: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 100: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 101: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 102: fanout.catalog.v1.Change
+	(*v1.Budget)(nil),             // 103: fanout.catalog.v1.Budget
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	51,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	81,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	81,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	81,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	82,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	81,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
-	69,  // 6: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
-	8,   // 7: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
-	14,  // 8: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
-	17,  // 9: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
-	18,  // 10: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	30,  // 11: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	83,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	84,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	74,  // 14: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	85,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	86,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	87,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	88,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
-	83,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	20,  // 20: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	21,  // 21: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	25,  // 22: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	26,  // 23: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	22,  // 24: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	83,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	89,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	22,  // 27: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	90,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
-	8,   // 29: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
-	24,  // 30: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	23,  // 31: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 32: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	81,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	91,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	83,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	84,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	92,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	83,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	93,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	90,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	27,  // 41: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 42: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	82,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	8,   // 44: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	88,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	93,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	49,  // 47: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	29,  // 48: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	93,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	31,  // 50: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	32,  // 51: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	49,  // 52: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	54,  // 53: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	83,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	75,  // 55: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	93,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	84,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	94,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	90,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	40,  // 61: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
-	84,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	95,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	96,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	97,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	51,  // 66: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
-	93,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	48,  // 68: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	48,  // 69: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	93,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	93,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	93,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	93,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	84,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	93,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	51,  // 76: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	47,  // 77: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	93,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	46,  // 79: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	93,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	44,  // 81: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	43,  // 82: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	51,  // 83: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	42,  // 84: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	52,  // 85: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	51,  // 86: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	39,  // 87: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	41,  // 88: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	37,  // 89: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	35,  // 90: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	93,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	33,  // 92: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
-	34,  // 93: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	84,  // 94: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	36,  // 95: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
-	38,  // 96: fanout.tree.v1.HarborProjects.settings:type_name -> fanout.tree.v1.HarborSettings
-	76,  // 97: fanout.tree.v1.HarborSettings.checksums:type_name -> fanout.tree.v1.HarborSettings.ChecksumsEntry
-	93,  // 98: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	93,  // 99: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	77,  // 100: fanout.tree.v1.Safekeeping.checksums:type_name -> fanout.tree.v1.Safekeeping.ChecksumsEntry
-	93,  // 101: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	45,  // 102: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	51,  // 103: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	93,  // 104: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	93,  // 105: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	93,  // 106: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	51,  // 107: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	53,  // 108: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	50,  // 109: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	52,  // 110: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	52,  // 111: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	52,  // 112: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	93,  // 113: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	52,  // 114: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	93,  // 115: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	98,  // 116: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	99,  // 117: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	30,  // 118: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	56,  // 119: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	78,  // 120: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	58,  // 121: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	24,  // 122: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	24,  // 123: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	27,  // 124: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	28,  // 125: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	56,  // 126: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	8,   // 127: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	23,  // 128: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	23,  // 129: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	100, // 130: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	61,  // 131: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	81,  // 132: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	8,   // 133: fanout.tree.v1.IdentifyRequest.successor:type_name -> fanout.tree.v1.Trust
-	79,  // 134: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	80,  // 135: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	8,   // 136: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
-	65,  // 137: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	62,  // 138: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	66,  // 139: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	99,  // 140: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	63,  // 141: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	67,  // 142: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	90,  // 143: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	101, // 144: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
-	72,  // 145: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	72,  // 146: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	73,  // 147: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	16,  // 148: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	55,  // 149: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	59,  // 150: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	11,  // 151: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	9,   // 152: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	13,  // 153: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	62,  // 154: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	6,   // 155: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	4,   // 156: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	2,   // 157: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
-	0,   // 158: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	19,  // 159: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	57,  // 160: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	60,  // 161: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	12,  // 162: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	10,  // 163: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	15,  // 164: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	63,  // 165: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	7,   // 166: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	5,   // 167: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	3,   // 168: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
-	1,   // 169: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	159, // [159:170] is the sub-list for method output_type
-	148, // [148:159] is the sub-list for method input_type
-	148, // [148:148] is the sub-list for extension type_name
-	148, // [148:148] is the sub-list for extension extendee
-	0,   // [0:148] is the sub-list for field type_name
+	52,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	83,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	83,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	83,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	84,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	83,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	70,  // 6: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
+	9,   // 7: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
+	15,  // 8: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
+	18,  // 9: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
+	19,  // 10: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
+	31,  // 11: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	85,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	86,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	76,  // 14: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	87,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	88,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	89,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	90,  // 18: fanout.tree.v1.Hello.heard_headquarters:type_name -> google.protobuf.Duration
+	85,  // 19: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	21,  // 20: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	22,  // 21: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	26,  // 22: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	27,  // 23: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	23,  // 24: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	85,  // 25: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	91,  // 26: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	23,  // 27: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	92,  // 28: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	9,   // 29: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
+	25,  // 30: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	24,  // 31: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
+	24,  // 32: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
+	83,  // 33: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	93,  // 34: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	85,  // 35: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	86,  // 36: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	94,  // 37: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	85,  // 38: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	95,  // 39: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	92,  // 40: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	28,  // 41: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	29,  // 42: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	84,  // 43: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	9,   // 44: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	90,  // 45: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	95,  // 46: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	50,  // 47: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	30,  // 48: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	95,  // 49: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	32,  // 50: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	33,  // 51: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	50,  // 52: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	55,  // 53: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	85,  // 54: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	77,  // 55: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	95,  // 56: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	86,  // 57: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	96,  // 58: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	92,  // 59: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 60: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	41,  // 61: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
+	86,  // 62: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	97,  // 63: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	98,  // 64: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	99,  // 65: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	52,  // 66: fanout.tree.v1.GroupHealth.troubles:type_name -> fanout.tree.v1.Trouble
+	95,  // 67: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	49,  // 68: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	49,  // 69: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	95,  // 70: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	95,  // 71: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	95,  // 72: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	95,  // 73: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	86,  // 74: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	95,  // 75: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	52,  // 76: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	48,  // 77: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	95,  // 78: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	47,  // 79: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	95,  // 80: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	45,  // 81: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	44,  // 82: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	52,  // 83: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	43,  // 84: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	53,  // 85: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	52,  // 86: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	40,  // 87: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	42,  // 88: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	38,  // 89: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	36,  // 90: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	95,  // 91: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	34,  // 92: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	75,  // 93: fanout.tree.v1.SiteHealth.upgrade:type_name -> fanout.tree.v1.Upgrade
+	35,  // 94: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	86,  // 95: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	37,  // 96: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
+	39,  // 97: fanout.tree.v1.HarborProjects.settings:type_name -> fanout.tree.v1.HarborSettings
+	78,  // 98: fanout.tree.v1.HarborSettings.checksums:type_name -> fanout.tree.v1.HarborSettings.ChecksumsEntry
+	95,  // 99: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	95,  // 100: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	79,  // 101: fanout.tree.v1.Safekeeping.checksums:type_name -> fanout.tree.v1.Safekeeping.ChecksumsEntry
+	95,  // 102: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	46,  // 103: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	52,  // 104: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	95,  // 105: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	95,  // 106: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	95,  // 107: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	52,  // 108: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	54,  // 109: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	51,  // 110: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	53,  // 111: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	53,  // 112: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	53,  // 113: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	95,  // 114: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	53,  // 115: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	95,  // 116: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	100, // 117: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	101, // 118: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	31,  // 119: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	57,  // 120: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	80,  // 121: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	59,  // 122: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	25,  // 123: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	25,  // 124: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	28,  // 125: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	29,  // 126: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	57,  // 127: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	9,   // 128: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	24,  // 129: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	24,  // 130: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	102, // 131: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	62,  // 132: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	83,  // 133: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	9,   // 134: fanout.tree.v1.IdentifyRequest.successor:type_name -> fanout.tree.v1.Trust
+	81,  // 135: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	82,  // 136: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	9,   // 137: fanout.tree.v1.IdentifyResponse.successor:type_name -> fanout.tree.v1.Trust
+	66,  // 138: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	63,  // 139: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	67,  // 140: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	101, // 141: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	64,  // 142: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	68,  // 143: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	92,  // 144: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	103, // 145: fanout.tree.v1.RecoveryAnswer.budgets:type_name -> fanout.catalog.v1.Budget
+	73,  // 146: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	73,  // 147: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	74,  // 148: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	0,   // 149: fanout.tree.v1.Upgrade.state:type_name -> fanout.tree.v1.Upgrade.State
+	53,  // 150: fanout.tree.v1.Upgrade.reason:type_name -> fanout.tree.v1.Sentence
+	17,  // 151: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	56,  // 152: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	60,  // 153: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	12,  // 154: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	10,  // 155: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	14,  // 156: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	63,  // 157: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	7,   // 158: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	5,   // 159: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	3,   // 160: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	1,   // 161: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	20,  // 162: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	58,  // 163: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	61,  // 164: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	13,  // 165: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	11,  // 166: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	16,  // 167: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	64,  // 168: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	8,   // 169: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	6,   // 170: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	4,   // 171: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	2,   // 172: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	162, // [162:173] is the sub-list for method output_type
+	151, // [151:162] is the sub-list for method input_type
+	151, // [151:151] is the sub-list for extension type_name
+	151, // [151:151] is the sub-list for extension extendee
+	0,   // [0:151] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -7889,13 +8128,14 @@ func file_fanout_tree_v1_tree_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   81,
+			NumEnums:      1,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_fanout_tree_v1_tree_proto_goTypes,
 		DependencyIndexes: file_fanout_tree_v1_tree_proto_depIdxs,
+		EnumInfos:         file_fanout_tree_v1_tree_proto_enumTypes,
 		MessageInfos:      file_fanout_tree_v1_tree_proto_msgTypes,
 	}.Build()
 	File_fanout_tree_v1_tree_proto = out.File
