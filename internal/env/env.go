@@ -18,11 +18,12 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/clock"
+	"github.com/fanout-io/fanout/internal/upgrade"
 )
 
 // Env provides an agent with the resources of its machine. All fields must be safe for concurrent use, and
-// must not change once the Env is in use. Only Proxy, DiskFault, Programs, MachineTime, Clock, WrapRegistry and
-// Applied may be nil. The methods of a nil Env use the real environment.
+// must not change once the Env is in use. Only Proxy, DiskFault, Programs, Launcher, MachineTime, Clock,
+// WrapRegistry and Applied may be nil. The methods of a nil Env use the real environment.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -40,6 +41,10 @@ type Env struct {
 
 	// Programs runs other programs. If it is nil, they run as processes of this machine.
 	Programs Programs
+
+	// Launcher is what the packaged program provides for upgrades through the tree. If it is nil, the agent
+	// takes none.
+	Launcher *upgrade.Machine
 
 	// MachineTime replaces the clock of the machine. If it is nil, time.Now is used.
 	MachineTime func() time.Time

@@ -96,4 +96,5 @@
 //   - The reason of a failed check names the member that has asked: see gateReason.
 //   - A group that is away does not finish its own soak: see advancer.keepUpWhileAway.
 //   - A policy can require that verifiers admit an image: see admission.go.
+//   - A rollout can upgrade fanout itself: see upgrade.go.
 package feature

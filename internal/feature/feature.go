@@ -114,4 +114,6 @@ const (
 	ConfirmedSoaks = 12
 	// Verifiers lets a policy require verifiers, and headquarters store their admissions.
 	Verifiers = 12
+	// Upgrades gives a rollout of fanout itself its own rules.
+	Upgrades = 12
 )

@@ -164,7 +164,7 @@ func (s *Snapshot) recordsUpToPosition(repo string) []*catalogv1.Record {
 }
 
 // neededRecords returns the records that a partial catalog must have, given the records of one repository.
-// These are the kept records, the purges, and the records that decide whether another record is kept. Dropping
+// These are the kept records, the purges, that of upgrades, and those that decide whether another is kept. Dropping
 // any of the other records changes neither the needed records nor the kept tags. So the group and its parent get
 // the same result, although the parent has more records.
 //
@@ -217,7 +217,8 @@ func (s *Snapshot) neededWith(
 	isDeciding := decidingPredicate(records, excluded)
 	for _, rec := range records {
 		isKept := !Tombstone(rec) && !excluded[rec.Tag]
-		if isKept || IsPurge(rec) || slices.Contains(placeholders, rec.Tag) || isDeciding(rec) {
+		isAlwaysNeeded := IsPurge(rec) || RefOf(rec) == upgradeRef
+		if isKept || isAlwaysNeeded || slices.Contains(placeholders, rec.Tag) || isDeciding(rec) {
 			list = append(list, rec)
 		}
 	}

@@ -56,6 +56,9 @@ func (m *Machine) checkChange(ref Ref, revision, expect uint64) (*catalogv1.Reco
 	if err := validatePublishable(ref); err != nil {
 		return nil, err
 	}
+	if err := m.refuseUpgradeChange(ref); err != nil {
+		return nil, err
+	}
 
 	if revision != m.position.Revision+1 {
 		return nil, refuse(ErrStale, "%s: the change is for revision %d, and the last one is %d", ref, revision,

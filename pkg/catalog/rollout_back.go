@@ -46,6 +46,10 @@ func (a *advancer) steerRollback(steer *catalogv1.SteerRollout, actor string) *R
 		return refuse(ErrInvalid, "rollout %s can't be rolled back: %s", rollout.Id, a.machine.whyFinal(rollout))
 	}
 
+	if err := a.machine.refuseFinalUpgrade(rollout); err != nil {
+		return err
+	}
+
 	a.uncover(rollout) // Regain the refs whose covering rollout is gone.
 	if err := a.checkMayRollBack(); err != nil {
 		return err

@@ -73,6 +73,9 @@ func (s *state) whyFinal(rollout *catalogv1.Rollout) string {
 	if len(rollout.Items) == 0 {
 		return s.explainUnchanged(rollout)
 	}
+	if s.isFinalUpgrade(rollout) {
+		return upgradeIsFinal
+	}
 	undo := s.manualUndoOf(rollout)
 
 	successorID := successorIDOf(rollout)

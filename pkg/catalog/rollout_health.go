@@ -39,16 +39,17 @@ func (m *Machine) refuseAwaitHealthy(p *catalogv1.Plan) *Refusal {
 	return nil
 }
 
-// failsLate reports whether the release is failing in a group that awaits health, although the rollout has
-// stopped waiting for that group.
+// failsLate reports whether the release is failing in a group, although the rollout has stopped waiting for that
+// group. That counts in an upgrade, and in a wave that awaits health.
 func (a *advancer) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	if Ended(a.rollout) || isRollingBack(a.rollout) {
 		return false
 	}
-	if !isSucceededOrOffline(g) || !running.AwaitsHealth(a.rollout, g) {
+	if !isSucceededOrOffline(g) || o.State != ObservedFailed {
 		return false
 	}
-	return o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
+	isUnhealthy := running.AwaitsHealth(a.rollout, g) && o.GetRunning().GetState() == running.Failing
+	return isUnhealthy || a.machine.isUpgrade(a.rollout)
 }
 
 // isSucceededOrOffline reports whether the rollout has stopped waiting for a group without failing or skipping
@@ -202,7 +203,7 @@ func (a *advancer) silentTesters() (silent []*catalogv1.RolloutGroup) {
 // reports whether there was such a wave.
 func (a *advancer) failEarlierWave() (failed bool) {
 	for i, plan := range a.rollout.Plan.Waves[:a.rollout.Wave] {
-		if !plan.AwaitHealthy {
+		if !plan.AwaitHealthy && !a.machine.isUpgrade(a.rollout) {
 			continue
 		}
 		if reason, over := a.tooManyFailures(uint32(i)); over {

@@ -48,6 +48,10 @@ func isUnsettledAndEndedBy(r *catalogv1.Rollout, t time.Time) bool {
 func (s *Snapshot) SettleDue(r *catalogv1.Rollout, now time.Time) bool { return s.isSettleDue(r, now) }
 
 func (s *state) isSettleDue(r *catalogv1.Rollout, now time.Time) bool {
+	if s.isOpenUpgrade(r) {
+		return s.isUpgradeDue(now)
+	}
+
 	cutoff := now.Add(-s.holdTime())
 	if !isUnsettledAndEndedBy(r, cutoff) {
 		return false
@@ -82,6 +86,7 @@ func (e *edit) settleOld() (settledAny bool) {
 
 	for _, id := range due {
 		e.settle(id)
+		e.noteFinal(id)
 	}
 	return len(due) > 0
 }
@@ -181,7 +186,7 @@ func (e *edit) allEnded(layers []*layer) bool {
 
 // limitEnded settles the oldest ended rollouts if there are more than maxEnded, and may drop them.
 func (e *edit) limitEnded() {
-	ended := e.endedRollouts()
+	ended := slices.DeleteFunc(e.endedRollouts(), e.machine.isOpenUpgrade)
 	if len(ended) <= maxEnded {
 		return
 	}

@@ -96,6 +96,9 @@ func (currentRules) start(e *edit, start *catalogv1.StartRollout, actor string) 
 	if err := e.machine.refuseUnadmittedRollout(start.Rollout); err != nil {
 		return err
 	}
+	if err := e.machine.refuseUpgrade(start.Rollout); err != nil {
+		return err
+	}
 	if err := e.takeOver(start, actor); err != nil {
 		return err
 	}

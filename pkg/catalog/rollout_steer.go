@@ -9,7 +9,7 @@ import (
 )
 
 // These are the verbs of SteerRollout, the commands that an operator can give to a rollout. SteerContinue
-// needs feature level 3.
+// needs feature level 3, and SteerFinalize level 12.
 const (
 	SteerPause    = "pause"
 	SteerResume   = "resume"
@@ -20,6 +20,7 @@ const (
 	SteerAbort    = "abort"
 	SteerRollback = "rollback"
 	SteerContinue = "continue"
+	SteerFinalize = "finalize"
 )
 
 // steerRollout applies an operator's command to a rollout, and returns the refs that changed. A command that has
@@ -38,8 +39,9 @@ func (m *Machine) steerRollout(steer *catalogv1.SteerRollout, actor string) ([]R
 
 	e := m.newEdit(RolloutPublisher(steer.Id))
 	rollout := e.mutableRollout(steer.Id)
-	// An ended rollout can still be rolled back. steerAbort has its own refusals for an ended rollout.
-	if Ended(rollout) && steer.Verb != SteerRollback && steer.Verb != SteerAbort {
+	// An ended rollout can still be rolled back or made final. steerAbort has its own refusals for an ended rollout.
+	mayHaveEnded := steer.Verb == SteerRollback || steer.Verb == SteerFinalize || steer.Verb == SteerAbort
+	if Ended(rollout) && !mayHaveEnded {
 		return nil, refuse(ErrInvalid, "rollout %s has ended: it is %s", rollout.Id, rollout.Phase)
 	}
 
@@ -70,6 +72,8 @@ func (currentRules) steer(a *advancer, steer *catalogv1.SteerRollout, actor stri
 		err = a.steerRollback(steer, actor)
 	case SteerContinue:
 		err = a.steerContinue(steer, actor)
+	case SteerFinalize:
+		err = a.steerFinalize()
 	default:
 		err = unknownVerb(steer)
 	}
@@ -91,6 +95,7 @@ var kindOfVerb = map[string]catalogv1.RolloutStep_Kind{
 	SteerAbort:    catalogv1.RolloutStep_KIND_ABORTED,
 	SteerRollback: catalogv1.RolloutStep_KIND_ROLLING_BACK,
 	SteerContinue: catalogv1.RolloutStep_KIND_CONTINUED,
+	SteerFinalize: catalogv1.RolloutStep_KIND_FINALIZED,
 }
 
 // noteSteering adds the step that records an operator's command.
@@ -273,6 +278,7 @@ func (a *advancer) retryGroup(group *catalogv1.RolloutGroup) *Refusal {
 	a.setGroupState(group, GroupStaging, nil /* reason */)
 	group.Moved = a.rollout.Version // Observations of the group from before this version are ignored.
 	group.Counted = false           // Its next failure counts as a new one.
+	a.withdrawForRetry(group)
 
 	// Give each record a new revision, so that a site that has failed tries again immediately.
 	for _, it := range a.rollout.Items {

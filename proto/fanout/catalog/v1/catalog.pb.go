@@ -250,6 +250,8 @@ const (
 	RolloutStep_KIND_ROLLING_BACK RolloutStep_Kind = 19
 	// KIND_ROLLED_BACK means that a rollback ended.
 	RolloutStep_KIND_ROLLED_BACK RolloutStep_Kind = 20
+	// KIND_FINALIZED means that an upgrade of fanout became final.
+	RolloutStep_KIND_FINALIZED RolloutStep_Kind = 21
 )
 
 // Enum value maps for RolloutStep_Kind.
@@ -276,6 +278,7 @@ var (
 		18: "KIND_ABORTED",
 		19: "KIND_ROLLING_BACK",
 		20: "KIND_ROLLED_BACK",
+		21: "KIND_FINALIZED",
 	}
 	RolloutStep_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED":              0,
@@ -299,6 +302,7 @@ var (
 		"KIND_ABORTED":                  18,
 		"KIND_ROLLING_BACK":             19,
 		"KIND_ROLLED_BACK":              20,
+		"KIND_FINALIZED":                21,
 	}
 )
 
@@ -11586,7 +11590,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
 	"\x04back\x18\x03 \x01(\bR\x04back\x12,\n" +
 	"\x03got\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xbf\x06\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xd3\x06\n" +
 	"\vRolloutStep\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x12\n" +
@@ -11604,7 +11608,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"lost_right\x18\x0e \x01(\tR\tlostRight\x12\x16\n" +
 	"\x06reason\x18\x0f \x01(\tR\x06reason\x12\x18\n" +
 	"\aawaited\x18\x10 \x01(\tR\aawaited\x12-\n" +
-	"\x04what\x18\x11 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x04what\"\x9e\x03\n" +
+	"\x04what\x18\x11 \x01(\v2\x19.fanout.catalog.v1.ReasonR\x04what\"\xb2\x03\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fKIND_STARTED\x10\x01\x12!\n" +
@@ -11627,7 +11631,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vKIND_FAILED\x10\x11\x12\x10\n" +
 	"\fKIND_ABORTED\x10\x12\x12\x15\n" +
 	"\x11KIND_ROLLING_BACK\x10\x13\x12\x14\n" +
-	"\x10KIND_ROLLED_BACK\x10\x14\"\xa5\x01\n" +
+	"\x10KIND_ROLLED_BACK\x10\x14\x12\x12\n" +
+	"\x0eKIND_FINALIZED\x10\x15\"\xa5\x01\n" +
 	"\fStartRollout\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1c\n" +
 	"\tsupersede\x18\x02 \x01(\bR\tsupersede\x12\x16\n" +
