@@ -713,6 +713,14 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 	changed, stop := node.fsm.changed.Watch()
 	defer stop()
 
+	// A key for upgrades changes the demand, and shows only in this site's report.
+	var reportChanged <-chan struct{}
+	if node.cfg.TakesUpgrades != nil {
+		var stopReports func()
+		reportChanged, stopReports = node.ownTable.Changed.Watch()
+		defer stopReports()
+	}
+
 	for {
 		demand := node.demand()
 		partial := node.wantedPartial(node.Catalog())
@@ -721,8 +729,9 @@ func (a *attachClient) watchDemand(live *liveStream, hello *treev1.Hello) {
 			case <-live.ctx.Done():
 				return
 			case <-changed:
-				continue
+			case <-reportChanged:
 			}
+			continue
 		}
 
 		if !pause(live.ctx, node.cfg.Timeouts.Demand) {

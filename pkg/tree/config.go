@@ -136,6 +136,10 @@ type Config struct {
 	// that requires one of them, that policy may be lost, so pushes wait for a person.
 	Verifiers []string
 
+	// TakesUpgrades reports whether this site takes upgrades through the tree. As the leader, it then requests
+	// their records. A nil function counts as false.
+	TakesUpgrades func() bool
+
 	// Trust configures signed records. With the zero value, nothing is signed or verified.
 	Trust Trust
 	// Manifests has the manifests that are sent to children together with records. If it is nil, no manifests

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -36,7 +37,7 @@ func (n *Node) demand() *catalogv1.Scope {
 // demandOf returns the group's demand according to a snapshot, and reports whether it fits.
 func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
 	// The result is cached. inputs lists the parts of the snapshot on which it depends.
-	inputs := []any{snap.Settings(), snap.GroupConfigs(), snap.Level()}
+	inputs := []any{snap.Settings(), snap.GroupConfigs(), snap.Level(), n.takesUpgrades()}
 	for g := range snap.Groups() {
 		inputs = append(inputs, g)
 	}
@@ -83,11 +84,18 @@ func (n *Node) demands(snap *catalog.Snapshot) demands {
 	}
 
 	d := demands{n.cfg.Group: {AnyOf: []*catalogv1.Subscription{own}}}
+	if n.takesUpgrades() {
+		// The builds of fanout are no part of the subscription, since they reach no registry.
+		builds := &catalogv1.Subscription{Repositories: []string{upgrade.Repository}}
+		d[n.cfg.Group].AnyOf = append(d[n.cfg.Group].AnyOf, builds)
+	}
 	for g := range snap.Groups() {
 		d[g.Path] = g.Demand
 	}
 	return d
 }
+
+func (n *Node) takesUpgrades() bool { return n.cfg.TakesUpgrades != nil && n.cfg.TakesUpgrades() }
 
 // union returns all demands as one scope, and reports whether that fits.
 func (d demands) union() (*catalogv1.Scope, bool) {

@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
@@ -59,6 +60,9 @@ type leadership struct {
 	attach *attachClient
 	// roster is the description of the group that this leader sends to its members.
 	roster atomic.Pointer[treev1.Roster]
+
+	// upgradeTurns decides which member may switch its version. Only makeRoster uses it.
+	upgradeTurns upgrade.Turns
 
 	// heartbeatCount counts the heartbeats that were sent to all children, and gives each one its number.
 	heartbeatCount atomic.Uint64

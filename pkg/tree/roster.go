@@ -228,6 +228,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	}
 	roster.KnownParents = n.routesTo(known.Parent)
 	roster.KnownFallbacks = n.routesTo(known.Fallback)
+	roster.UpgradeTurn = l.upgradeTurn()
 	l.addMembersAndCarrier(roster)
 	roster.Checksums, roster.Split = l.majorityChecksums()
 	return roster

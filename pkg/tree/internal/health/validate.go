@@ -84,7 +84,18 @@ func checkSite(h *treev1.SiteHealth) error {
 	shortenCondition(h.GetDown())
 	shortenConditions(&h.OtherTroubles)
 	shortenFaults(h)
+	limitUpgrade(h)
 	return nil
+}
+
+// limitUpgrade keeps only the state of a site's upgrade if its description is too large or not valid.
+func limitUpgrade(h *treev1.SiteHealth) {
+	const maxUpgradeBytes = 16 << 10
+	upgrade := h.GetUpgrade()
+	hasValidTexts := message.ValidText(upgrade.GetDigest(), upgrade.GetVersion(), upgrade.GetPackageVersion())
+	if !hasValidTexts || proto.Size(upgrade) > maxUpgradeBytes {
+		h.Upgrade = &treev1.Upgrade{State: upgrade.GetState()}
+	}
 }
 
 // checkPendingRef validates a pending ref or a block of an index, and shortens its texts.
