@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -127,6 +128,17 @@ Exit codes with --wait: 0 all groups have returned; 3 some have not, because the
 or failed, or serve the release by a tag that they no longer follow; 1 the rollback was refused or
 aborted; 5 timed out (--timeout). If you add --frozen after the rollback has ended, a timeout exits
 with 3. Even without --wait, the exit code is 3 if groups had the image before the rollout, and keep it.`,
+	},
+	{
+		verb:         catalog.SteerFinalize,
+		short:        "Make an upgrade of fanout final",
+		confirmation: "Make the upgrade of rollout %s final? No site can go back to its previous version afterwards.",
+		appliesTo: func(r *catalogv1.Rollout) bool {
+			return upgrade.IsRollout(r) && r.GetPhase() == catalog.RolloutSucceeded && !r.GetSettled()
+		},
+		long: `Make an upgrade through the tree final, which otherwise happens seven days after its rollout has
+succeeded. The groups then raise their feature level, and the next upgrade can begin. The rollout
+can no longer be rolled back. docs/upgrade.md has all steps.`,
 	},
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/readers"
@@ -50,6 +51,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/reconciler"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/upgrader"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
@@ -143,6 +145,7 @@ type Agent struct {
 	webhookSecret string                          // the Authorization header that webhooks must send, if any
 	initialAccess *catalogv1.Access               // the table from the file access.initial, or nil
 	boot          *boot.State
+	versions      *upgrade.Dir // nil without a launcher
 	Store         naming.Store
 	Calls         *calls.Log
 	// RegistryOpenSince is the time since which everybody can push to the embedded registry. It is zero if a
@@ -214,6 +217,9 @@ type Agent struct {
 	webhooks        *reconciler.Webhooks
 	follower        *reconciler.Follower
 	sweeper         *sweep.Sweeper
+
+	// upgrader is nil without a launcher (parts_upgrade.go).
+	upgrader *upgrader.Upgrader
 
 	// Removing images (parts_retention.go).
 	purger    *purge.Purger

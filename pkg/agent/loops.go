@@ -44,6 +44,10 @@ func (a *Agent) loops() []loop {
 		loops = append(loops, a.links.Run)
 	}
 
+	if a.upgrader != nil {
+		loops = append(loops, a.upgrader.Run)
+	}
+
 	// These loops maintain certificates and join tokens.
 	if a.Config.Authority.Dir != "" {
 		loops = append(loops, a.issuer.WatchAuthority, a.issuer.RevokeRemoved)

@@ -73,6 +73,10 @@ func (a *Agent) treeConfig() tree.Config {
 	treeCfg.ServeTunnel = a.serveTunnel
 	treeCfg.TunnelOptions = a.tunnelOptions()
 
+	if a.versions != nil {
+		treeCfg.TakesUpgrades = func() bool { return a.upgrader.Report() != nil }
+	}
+
 	treeCfg.Timeouts = a.opts.Timeouts
 	treeCfg.Logger = a.Logger
 	treeCfg.Registerer = a.Metrics

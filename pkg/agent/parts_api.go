@@ -128,13 +128,14 @@ func (a *Agent) newAdminServer(
 		},
 		SiteHandlers: sites,
 		StatusHandlers: &admin.StatusHandlers{
-			Base:      base,
-			Desired:   a.desired,
-			Content:   a.content,
-			Fetcher:   a.sites.Fetcher,
-			Diagnosis: a.diagnosis,
-			Groups:    groups,
-			Explainer: a.explainer,
+			LastFailure: a.upgrader.LastFailure,
+			Base:        base,
+			Desired:     a.desired,
+			Content:     a.content,
+			Fetcher:     a.sites.Fetcher,
+			Diagnosis:   a.diagnosis,
+			Groups:      groups,
+			Explainer:   a.explainer,
 		},
 	}
 }
@@ -162,6 +163,7 @@ func (a *Agent) newPublishHandlers(base *admin.Base, groups *admin.GroupHandlers
 // newPlanner returns the promotion planner of one admin server.
 func (a *Agent) newPlanner(publishing *admin.PublishHandlers, labels *promotion.LabelCache) *promotion.Planner {
 	return &promotion.Planner{
+		Sites:     a.sites,
 		Config:    a.Config,
 		Env:       a.env,
 		Node:      a.member,

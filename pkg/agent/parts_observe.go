@@ -107,6 +107,7 @@ func (a *Agent) buildReports() error {
 		Issuer:      a.issuer,
 		Purger:      a.purger,
 		Throttle:    a.throttle,
+		Upgrader:    a.upgrader,
 		Expiring: report.Expiring{
 			Certificates: certificates,
 			Harbor:       a.webhooks.Harbor,

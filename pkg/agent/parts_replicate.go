@@ -88,6 +88,7 @@ func (a *Agent) buildSources() (err error) {
 	if err := a.buildTransferServer(server); err != nil {
 		return err
 	}
+	a.buildUpgrader(server)
 	a.buildThrottle()
 	return nil
 }

@@ -294,6 +294,13 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	a.embedded = s.embedded
 	a.supervised = true
 
+	// A program that is older than the final version must not even repair the data.
+	if launcher := a.env.Launcher; launcher != nil {
+		if a.versions, err = launcher.Open(cfg.DataDir); err != nil {
+			return nil, err
+		}
+	}
+
 	// The incarnation is the random ID of this member's data. It changes when that data is lost.
 	incarnation, err := datadir.Repair(cfg, s.logger)
 	if err != nil {

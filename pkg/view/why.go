@@ -42,6 +42,8 @@ type Why struct {
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
 	// Version is the version of Digest, such as "2.5.0". It is taken from another tag of the same image.
 	Version string `json:"version,omitempty"`
+	// Log has the last lines of the log of a version of fanout that the site has taken back.
+	Log []string `json:"log,omitempty"`
 	// Sentences contains the texts above in a form that can be translated.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
@@ -147,6 +149,7 @@ func WhyOf(r *adminv1.WhyResponse) Why {
 		AsOf:          timeOrNil(r.GetAsOf()),
 		Notes:         append([]string{}, r.GetNotes()...),
 		Hops:          []Hop{},
+		Log:           r.GetLog(),
 		Unpublished:   unpublishedOf(r.GetUnpublished()),
 		Sentences: Sentences{
 			Answer: sentenceOf(r.GetAnswer(), r.GetAnswerSentence()),
@@ -215,7 +218,10 @@ func hopOf(h *adminv1.WhyHop) Hop {
 // Text returns the answer, the route from the top down, the notes and the fix.
 func (w Why) Text(s Style) string {
 	var b strings.Builder
-	b.WriteString(s.paint(bold, Clean(w.Answer)) + "\n\n")
+	b.WriteString(s.paint(bold, Clean(w.Answer)) + "\n")
+	if len(w.Hops) > 0 {
+		b.WriteString("\n")
+	}
 	for i, h := range w.Hops {
 		isLast := i == len(w.Hops)-1
 		h.write(&b, s, w.AsOf, isLast)
@@ -223,6 +229,12 @@ func (w Why) Text(s Style) string {
 
 	for _, n := range w.Notes {
 		b.WriteString("\n" + Clean(n) + "\n")
+	}
+	if len(w.Log) > 0 {
+		b.WriteString("\n" + s.paint(bold, "The end of its log") + "\n")
+	}
+	for _, line := range w.Log {
+		b.WriteString("  " + Clean(line) + "\n")
 	}
 	if w.Mend != "" {
 		b.WriteString("\n" + s.paint(bold, "What to do") + "  " + Clean(w.Mend) + "\n")

@@ -96,6 +96,12 @@ var kinds = map[string]Kind{
 		Consequence:  sentence.New("effect-notify", "People may miss problems and rollouts."),
 	},
 
+	cause.UpgradeFails: {
+		Severity:     Warning,
+		StatusHasFix: true,
+		Consequence:  sentence.New("effect-upgrade", "It does not get the next version of fanout."),
+	},
+
 	cause.VerifierFails: {
 		StatusHasFix: true,
 		Consequence:  sentence.New("effect-verifier", "Images that need its verdict stay at headquarters."),

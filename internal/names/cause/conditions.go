@@ -7,6 +7,7 @@ package cause
 const (
 	NotifyFails          = "notification-fails"
 	BackupFails          = "backup-fails"
+	UpgradeFails         = "upgrade-fails"
 	NoClients            = "no-clients"
 	NotMember            = "not-a-member"
 	ConfigurationDiffers = "configuration-differs"

@@ -94,6 +94,7 @@ const zh = {
   "RolloutSkipped": "上线单：已跳过",
   "RolloutStarted": "上线单已开始",
   "RolloutSucceeded": "上线成功",
+  "RolloutFinalized": "升级已定版",
   "RolloutSuperseded": "上线单已被取代",
   "RolloutWave": "上线单：批次有变化",
   "Scrubbed": "内容核查",

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
@@ -78,7 +79,9 @@ type observer struct {
 	// groups contains the report of each group, by path.
 	groups map[string]*treev1.GroupHealth
 	// sites contains the reports of the sites that count in rollouts, by group.
-	sites    map[string][]*treev1.SiteHealth
+	sites map[string][]*treev1.SiteHealth
+	// reportOf contains the reports of all sites, by name.
+	reportOf map[string]*treev1.SiteHealth
 	limits   *budgets.Limits
 	failures *failureCounter
 	// missingReceipt is FabricView.MissingReceipt. It may be nil.
@@ -110,6 +113,7 @@ func NewObserver(
 		served:         view.Served,
 		groups:         map[string]*treev1.GroupHealth{},
 		sites:          map[string][]*treev1.SiteHealth{},
+		reportOf:       map[string]*treev1.SiteHealth{},
 		takeovers:      catalog.Takeovers(snap.Access()),
 		limits:         budgets.NewLimits(snap, ownGroup, view.Groups),
 	}
@@ -128,6 +132,7 @@ func NewObserver(
 		hasOtherHistory[g] = view.HasOtherHistory != nil && view.HasOtherHistory(g)
 	}
 	for _, h := range view.Sites {
+		o.reportOf[h.GetSite()] = h
 		g := o.groups[h.GetGroup()]
 		if status.CountsInRollouts(h, g, view.Sites) && isListed(g, h.GetSite()) {
 			o.sites[h.GetGroup()] = append(o.sites[h.GetGroup()], h)
@@ -228,6 +233,10 @@ var observedRank = map[string]int{
 // because it could not serve the release. A group that already serves the right images counts as delivered,
 // whatever has happened since.
 func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
+	if upgrade.IsRollout(r) {
+		return o.observeUpgrade(r, g)
+	}
+
 	out := &catalogv1.ObservedGroup{
 		Group:    g.GetGroup(),
 		State:    catalog.ObservedDelivered,

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -76,6 +77,10 @@ func (c *Controller) addRunning(
 	awaited := running.AwaitsHealth(r, g) && !isRolloutRolledBack(r)
 	if soakNeedsOnlyContact(r, g) {
 		observed.Contact = c.contactWithGrace(o, g.GetGroup())
+	}
+
+	if upgrade.IsRollout(r) {
+		return // No cluster runs a build of fanout.
 	}
 
 	stored := g.GetRunning()

@@ -198,6 +198,7 @@ var StepKinds = map[catalogv1.RolloutStep_Kind]string{
 	catalogv1.RolloutStep_KIND_ABORTED:                  "aborted",
 	catalogv1.RolloutStep_KIND_ROLLING_BACK:             "rolling-back",
 	catalogv1.RolloutStep_KIND_ROLLED_BACK:              "rolled-back",
+	catalogv1.RolloutStep_KIND_FINALIZED:                "finalized",
 }
 
 // kindOf returns the kind of a step.

@@ -189,6 +189,10 @@ func (s *RolloutHandlers) startNewRollout(
 	if err := s.verifyItems(ctx, items, actor); err != nil {
 		return nil, err
 	}
+	upgradeWarnings, err := planner.CheckUpgrade(ctx, &catalogv1.Rollout{Items: items, Plan: plan})
+	if err != nil {
+		return nil, err
+	}
 	reporterWarnings, err := planner.CheckReporters(ctx, plan, items)
 	if err != nil {
 		return nil, err
@@ -196,7 +200,7 @@ func (s *RolloutHandlers) startNewRollout(
 
 	// The planner's Report and Preview methods add their results to resp.
 	resp := &adminv1.StartRolloutResponse{
-		Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, reporterWarnings),
+		Warnings: slices.Concat(planner.WarnUnprotected(plan, items), warnings, upgradeWarnings, reporterWarnings),
 	}
 	planner.ReportRolledBack(items, unchanged, resp)
 

@@ -19,6 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
@@ -206,7 +207,7 @@ func rolloutNotFound(id string) error {
 // steerVerbs are the verbs with which fanoutctl steers a rollout.
 var steerVerbs = []string{
 	catalog.SteerPause, catalog.SteerResume, catalog.SteerApprove, catalog.SteerReject, catalog.SteerSkip,
-	catalog.SteerRetry, catalog.SteerAbort, catalog.SteerRollback, catalog.SteerContinue,
+	catalog.SteerRetry, catalog.SteerAbort, catalog.SteerRollback, catalog.SteerContinue, catalog.SteerFinalize,
 }
 
 // SteerRollout implements adminv1.AdminServiceServer.
@@ -326,8 +327,10 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 	isRollback := req.GetVerb() == catalog.SteerRollback
 	isRepeatedRollback := isRollback && r.GetPhase() == catalog.RolloutRolledBack
 	isRepeatedAbort := req.GetVerb() == catalog.SteerAbort && r.GetPhase() == catalog.RolloutAborted
+	isFinal := upgrade.IsRollout(r) && r.GetPhase() == catalog.RolloutSucceeded
+	isRepeatedFinalize := req.GetVerb() == catalog.SteerFinalize && isFinal
 	switch {
-	case isRepeatedRollback || isRepeatedAbort:
+	case isRepeatedRollback || isRepeatedAbort || isRepeatedFinalize:
 		return &adminv1.SteerRolloutResponse{
 			Rollout:   r,
 			Unchanged: fmt.Sprintf("rollout %s is %s", r.GetId(), r.GetPhase()),

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
@@ -30,12 +31,14 @@ import (
 // StatusHandlers implement the methods that report where images are, and why they have not arrived.
 type StatusHandlers struct {
 	*Base
-	Desired   *desired.View
-	Content   *source.Local
-	Fetcher   *transfer.Fetcher
-	Diagnosis *diagnose.Why
-	Groups    *GroupHandlers
-	Explainer *causes.Explainer
+	// LastFailure returns the last version of fanout that this site has taken back, or nil.
+	LastFailure func() *upgrade.Failure
+	Desired     *desired.View
+	Content     *source.Local
+	Fetcher     *transfer.Fetcher
+	Diagnosis   *diagnose.Why
+	Groups      *GroupHandlers
+	Explainer   *causes.Explainer
 }
 
 // maxPendingRefs bounds the number of refs in one answer of Pending.

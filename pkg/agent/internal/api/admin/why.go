@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
@@ -60,6 +61,9 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 
 	// The leader asks this member about its own state. See askMember.
 	if req.GetHere() && peers.Forwarded(ctx) {
+		if ref.Repository == upgrade.Repository {
+			return s.ownFailure(), nil
+		}
 		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}, nil
 	}
 
@@ -178,6 +182,10 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 			return nil, err
 		}
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
+	}
+
+	if ref.Repository == upgrade.Repository {
+		return s.whyUpgrade(ctx, ref, view, siteHealth, actor), nil
 	}
 
 	// s.Tunnel is true if the group above asks, and false if a person asks. Only for a person, look for a push

@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files/boltfile"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
@@ -36,7 +37,10 @@ import (
 // what is wrong, the text of the error, and the fix that a person should apply (in the field Mend).
 func Explain(cfg *config.Config, err error) *treev1.Trouble {
 	var condition *treev1.Trouble
+	blocked, isBlocked := errors.AsType[*upgrade.BlockedError](err)
 	switch {
+	case isBlocked:
+		condition = causes.FinalVersionBlocked(cfg.Site, blocked)
 	case errors.Is(err, boltfile.ErrNewer):
 		condition = causes.NewerData(cfg.Site)
 	case errors.Is(err, tree.ErrDiverged):

@@ -9,6 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/upgrade"
 )
 
 // Withheld explains that a group is attached to its parent, but that the parent forwards nothing newly signed
@@ -47,6 +48,19 @@ func NewerData(site string) *treev1.Trouble {
 	return New(cause.NewerData, sentence.New("newer-data", "%s has data of a newer version; upgrade its agent", site),
 		sentence.New("fix-newer-data",
 			"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md"))
+}
+
+// FinalVersionBlocked explains that a machine can't start the version that an upgrade through the tree has brought.
+func FinalVersionBlocked(site string, blocked *upgrade.BlockedError) *treev1.Trouble {
+	fix := sentence.New("fix-final-blocked", "put its key back into %s and restart it, or install the package of that version "+
+		"or a newer one", upgrade.KeysFile)
+	if blocked.Version == "" {
+		fix = sentence.New("fix-versions-damaged", "remove 'versions' from its dataDir, and install the package of the version that it ran")
+	}
+
+	summary := sentence.New("final-blocked", "%s can't start its version, and its package must not replace that: %s", site,
+		sentence.Quote(blocked.Error()))
+	return New(cause.NewerData, summary, fix)
 }
 
 // StateDiffers explains that the catalog of a member differs from the catalog of the other members.

@@ -6,8 +6,10 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/internal/rules/keep"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -21,6 +23,9 @@ func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) 
 
 // KeepsIn is like Keeps, but for the given snapshot.
 func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
+	if isBuildBelowHeadquarters(v.config.Group, ref) {
+		return false
+	}
 	if !KeepsOnlySomeTags(snap) {
 		return true
 	}
@@ -33,6 +38,12 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 		v.keptSnap = snap
 	}
 	return v.kept.Has(ref)
+}
+
+// isBuildBelowHeadquarters reports whether a ref is a build of fanout itself, and the group is not headquarters. Its
+// agents then fetch the program for their own platform, and its registries get nothing.
+func isBuildBelowHeadquarters(group string, ref catalog.Ref) bool {
+	return ref.Repository == upgrade.Repository && grouppath.Parent(group) != ""
 }
 
 // keptSet returns a new set of the tags that this group keeps in a snapshot. The set is not safe for
@@ -64,6 +75,9 @@ func (v *View) IsKeptAt(group string, ref catalog.Ref) bool {
 	snap := v.Catalog()
 	if group == v.config.Group {
 		return v.KeepsIn(snap, ref)
+	}
+	if isBuildBelowHeadquarters(group, ref) {
+		return false
 	}
 
 	g, ok := snap.Group(group)

@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/keep"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -137,13 +138,17 @@ func IsOwnRepository(repo string) bool {
 }
 
 // IsPublishable reports whether the settings p publish a push to a ref automatically. Hold tags, pins, fanout's
-// own repositories and the fallback tags for referrers are never published automatically.
+// own repositories and the fallback tags for referrers are never published automatically. Builds for upgrades
+// always are, since they change nothing until they are promoted.
 func IsPublishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
 	if registry.IsHoldTag(ref.Tag) || catalog.PinnedDigest(ref.Tag) != "" || IsOwnRepository(ref.Repository) {
 		return false
 	}
 	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {
 		return false
+	}
+	if ref.Repository == upgrade.Repository {
+		return ref.Tag != upgrade.Tag
 	}
 	return catalog.MatchPatterns(p.GetRepositories(), p.GetExclude(), ref.Repository)
 }

@@ -141,6 +141,6 @@ func (v *Versions) promotedInto(repository string) []*catalogv1.RolloutItem {
 // AddTo sets, for each site, the version of the image that it serves for a ref, or that it served last.
 func (v *Versions) AddTo(ref catalog.Ref, sites ...*adminv1.SiteRef) {
 	for _, s := range sites {
-		s.Version = v.Of(ref, cmp.Or(s.GetDigest(), s.GetLastDigest()))
+		s.Version = cmp.Or(s.GetVersion(), v.Of(ref, cmp.Or(s.GetDigest(), s.GetLastDigest())))
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
@@ -83,6 +84,10 @@ func newestReleaseDigest(rec *catalogv1.Record) string {
 func (o *Overview) siteRefs(
 	view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, siteAnswers answers,
 ) (refs []*adminv1.SiteRef) {
+	if upgrade.IsRef(ref.Repository, ref.Tag) {
+		return o.upgradeAtAll(view, rec)
+	}
+
 	advise := o.RepromotionAdvice(rec)
 	explainHeld := o.HeldTags().Explainer(rec)
 	for _, h := range view.Sites {

@@ -71,6 +71,7 @@ func (r *Health) conditions(h *treev1.SiteHealth, pending *Tally) (c conditions)
 	r.addVerifierFailure(&c)
 	r.addUploadFailure(&c)
 	r.addSurroundings(&c)
+	c.add(r.Upgrader.Condition())
 	for _, t := range r.Boot.Notices() {
 		c.add(t)
 	}

@@ -30,6 +30,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/upgrader"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
@@ -85,6 +86,7 @@ type Health struct {
 	Faults    *faults.Known
 	Purger    *purge.Purger
 	Throttle  *budgets.Throttle
+	Upgrader  *upgrader.Upgrader // nil without a launcher
 	Issuer    *issuer.Service
 	Explainer *causes.Explainer
 	Notify    *notify.Targets
@@ -357,6 +359,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	}
 
 	health.Purges = r.Purger.Report()
+	health.Upgrade = r.Upgrader.Report()
 	health.Sending = r.Throttle.Sending()
 	health.Projects = r.Projects()
 	health.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull

@@ -13,6 +13,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
@@ -114,12 +115,20 @@ func (pl *Planner) itemsOf(
 			Target:           image.Descriptor,
 			Referrers:        image.Referrers,
 		}
+		if item.Repository == upgrade.Repository {
+			if req.GetAs() != "" && req.GetAs() != upgrade.Tag {
+				return nil, nil, status.Errorf(codes.InvalidArgument, "an upgrade of fanout always moves the tag %s; leave out --as",
+					upgrade.Tag)
+			}
+			item.Tag = upgrade.Tag
+		}
 		destination, err := overview.ParseRef(item.Repository + ":" + item.Tag)
 		if err != nil {
 			return nil, nil, err
 		}
 
-		if !desired.IsPublishable(settings.GetPublish(), destination) && !isPinOfPublished(settings, destination) {
+		isOnlyPromoted := isPinOfPublished(settings, destination) || upgrade.IsRef(item.Repository, item.Tag)
+		if !desired.IsPublishable(settings.GetPublish(), destination) && !isOnlyPromoted {
 			return nil, nil, overview.NotPublishableError(destination)
 		}
 		if fault := pl.Faults.Policies().FaultStoppingPromotion(destination.Repository); fault != "" {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -40,6 +41,12 @@ type servedImage struct{ digest, tag string }
 // Preview completes the response to a dry run. It adds the images that the waves serve now, whether the sites
 // are ready, and warnings.
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
+	if r := resp.GetRollout(); upgrade.IsRollout(r) {
+		resp.Versions = pl.upgradeVersions(ctx, r)
+		resp.Preflight = pl.upgradePreflight(r)
+		return
+	}
+
 	var reading sync.WaitGroup
 	reading.Go(func() { resp.Versions = pl.Versions(ctx, resp.GetRollout()) })
 	var artifactWarnings []string

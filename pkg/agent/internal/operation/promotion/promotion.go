@@ -41,6 +41,7 @@ type Planner struct {
 	Router    *route.Router
 	Registry  *local.Registry // It is nil at a witness.
 	Content   *source.Local
+	Sites     *source.Sites
 	Desired   *desired.View
 	Faults    *faults.Known
 	Names     *naming.Names

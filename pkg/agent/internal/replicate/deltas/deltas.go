@@ -196,6 +196,9 @@ func layerOf(req transfer.Request) layer {
 // layer's repository, and its image is not purged. Otherwise it returns 0.
 func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 	local := s.Content.Local
+	if size := local.ProgramSize(l.Repository, l.Digest); size > 0 {
+		return size
+	}
 	if local.Registry == nil || s.Content.Desired.Catalog().Purged(l.Repository, l.Root) {
 		return 0
 	}
@@ -216,7 +219,7 @@ func (s *Site) usableBaseSize(ctx context.Context, l layer) int64 {
 // registry, the layer is not there, or the request fails.
 func (s *Site) sizeInRegistry(ctx context.Context, l layer) int64 {
 	if s.Content.Local.Registry == nil {
-		return 0
+		return s.Content.Local.ProgramSize(l.Repository, l.Digest)
 	}
 	size, err := s.Content.StatBlob(ctx, l.Repository, l.Digest)
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/delta/recompress"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -49,7 +50,8 @@ type attempt struct {
 // fetcher calls before it requests a blob from outside the group. If it returns nil without having written the
 // layer, the fetcher downloads the whole layer.
 func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
-	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.MinLayerSize {
+	hasBases := s.Content.Local.Registry != nil || isProgram(r.Request)
+	if s.Config.Delta == "never" || !hasBases || r.Request.Size < layerdelta.MinLayerSize {
 		return nil
 	}
 
@@ -143,9 +145,14 @@ func (a *attempt) rate() int64 {
 	return a.lastRate.Load()
 }
 
-// alwaysPrefersDelta reports whether the site is configured with "delta: always", which prefers deltas however long they
-// take.
-func (a *attempt) alwaysPrefersDelta() bool { return a.Config.Delta == "always" }
+// alwaysPrefersDelta reports whether a delta is preferred however long it takes. That holds with "delta: always". It also
+// holds for a program of fanout, which is not compressed, and for which nobody waits.
+func (a *attempt) alwaysPrefersDelta() bool {
+	return a.Config.Delta == "always" || isProgram(a.Request)
+}
+
+// isProgram reports whether a request is for a program of fanout itself.
+func isProgram(req transfer.Request) bool { return req.Repository == upgrade.Repository }
 
 // hasWholeLayer reports whether the whole layer has arrived, through a download that ran beside the requests for
 // a delta.

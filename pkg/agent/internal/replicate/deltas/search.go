@@ -20,6 +20,10 @@ import (
 // searched is false if there was no search: because the rules reject a delta on this link, or because the whole
 // layer has arrived first.
 func (a *attempt) search(ctx context.Context) (found []candidate, searched bool, err error) {
+	if isProgram(a.Request) {
+		return a.ownProgram(), true, nil
+	}
+
 	f := a.facts()
 	// The rules need the speed of the link, which a download measures. With "delta: always", they do not.
 	mustMeasureLink := !f.always && f.rate <= 0
@@ -38,6 +42,16 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 		// The download was stopped, so that the search below runs without it.
 	}
 	return a.searchWithoutDownload(ctx)
+}
+
+// ownProgram returns the only candidate for a new program of fanout, which is the one that this machine has.
+func (a *attempt) ownProgram() []candidate {
+	program := a.Content.Local.Programs.Floor()
+	if program.Size == 0 {
+		return nil
+	}
+	base := layer{Blob: layerdelta.Blob{Digest: program.Digest, Size: program.Size}, Repository: a.Request.Repository}
+	return []candidate{{layer: base, similarity: goodSimilarity}}
 }
 
 // searchWithoutDownload gets the sketch of the layer from the source, and then finds the candidates. Its results

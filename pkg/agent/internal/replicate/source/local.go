@@ -11,6 +11,7 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -26,6 +27,8 @@ type Local struct {
 	Registry *local.Registry // nil at a witness, which has no registry
 	Checks   *local.Checks   // reports whether the registry works
 	Store    naming.Store
+	// Programs are the programs of fanout on this machine. It may be nil.
+	Programs *upgrade.Programs
 	// CatalogName returns the repository of the catalog that has a name in the registry, if there is one.
 	CatalogName     func(name string) (repo string, ok bool)
 	Platforms       registry.PlatformSelector // the platforms that this site subscribes to

@@ -53,6 +53,9 @@ func (srv *Server) Transfer(cfg transfer.ServerConfig) (*transfer.Server, error)
 
 // OpenBlob implements transfer.Local.
 func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, length int64) (rc io.ReadCloser, err error) {
+	if program := srv.Local.openProgram(repo, digest, off, length); program != nil {
+		return program, nil
+	}
 	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
 		rc, err = srv.Local.Registry.OpenBlob(ctx, repo, digest, off, length)
 		return err
@@ -62,6 +65,9 @@ func (srv *Server) OpenBlob(ctx context.Context, repo, digest string, off, lengt
 
 // StatBlob implements transfer.Local.
 func (srv *Server) StatBlob(ctx context.Context, repo, digest string) (size int64, err error) {
+	if size := srv.Local.ProgramSize(repo, digest); size > 0 {
+		return size, nil
+	}
 	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
 		size, err = srv.Local.Registry.StatBlob(ctx, repo, digest)
 		return err
@@ -79,6 +85,9 @@ func (srv *Server) VerifyBlob(ctx context.Context, repo, digest string, size int
 // CheckBlob is like StatBlob, but also checks the blob against its expected size. It reports a damaged blob as
 // not found, so that the blob is fetched from elsewhere.
 func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int64) (actualSize int64, err error) {
+	if size := srv.Local.ProgramSize(repo, digest); size > 0 {
+		return size, nil
+	}
 	err = srv.readFromAnyRepository(ctx, repo, digest, func(ctx context.Context, repo string) (err error) {
 		actualSize, err = srv.Local.Registry.CheckBlob(ctx, repo, digest, size)
 		return err
@@ -96,6 +105,10 @@ func (srv *Server) CheckBlob(ctx context.Context, repo, digest string, size int6
 func (srv *Server) readFromAnyRepository(
 	ctx context.Context, repo, digest string, read func(context.Context, string) error,
 ) error {
+	if srv.lacksBuilds(repo) {
+		return fmt.Errorf("%w: %w", transfer.ErrNotFound, errNotInRegistry)
+	}
+
 	ctx, answered := srv.whileAnswering(ctx)
 	defer answered()
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/boltfile"
+	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -91,7 +92,8 @@ func MoveStoreAside(dataDir string, damage error, log *slog.Logger) error {
 // Unusable reports whether an agent has ended with err because of data that it must neither use nor repair. A
 // person must then stop the program and decide.
 func Unusable(err error) bool {
-	return errors.Is(err, boltfile.ErrNewer) || errors.Is(err, tree.ErrDiverged)
+	_, isBlocked := errors.AsType[*upgrade.BlockedError](err)
+	return isBlocked || errors.Is(err, boltfile.ErrNewer) || errors.Is(err, tree.ErrDiverged)
 }
 
 // probeSize is the number of bytes that probeWrite writes.

@@ -1,0 +1,139 @@
+package promotion
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/upgrade"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// maxNamedSites is the largest number of sites that a warning about an upgrade names.
+const maxNamedSites = 20
+
+// CheckUpgrade refuses an upgrade of fanout that no site would take, and returns warnings about the sites that will
+// not. It does nothing for other rollouts. Only the sites decide whom they trust: these checks just say it early.
+func (pl *Planner) CheckUpgrade(ctx context.Context, r *catalogv1.Rollout) (warnings []string, err error) {
+	if !upgrade.IsRollout(r) {
+		return nil, nil
+	}
+	if pl.Node.Catalog().Level() < feature.Upgrades {
+		return nil, UpgradeRequired("upgrade through the tree")
+	}
+	if slices.ContainsFunc(r.GetPlan().GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
+		return nil, status.Error(codes.FailedPrecondition,
+			"no cluster runs an upgrade of fanout, and each site has its own trial: remove 'await' from the plan")
+	}
+	if len(r.GetItems()) > 1 {
+		return nil, nil // The catalog refuses that.
+	}
+
+	item := r.GetItems()[0]
+	source := catalog.Ref{Repository: item.GetSourceRepository(), Tag: item.GetSourceTag()}
+	build, err := pl.readBuild(ctx, source, item.GetTarget().GetDigest())
+	if err == nil {
+		err = pl.checkBuild(ctx, build)
+	}
+	if err == nil {
+		warnings, err = pl.checkSitesFor(build)
+	}
+	if err != nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s can't be promoted: %v", source, err)
+	}
+	return warnings, nil
+}
+
+// readBuild reads a build of a ref. Another member may have to provide it, since this one can be a witness.
+func (pl *Planner) readBuild(ctx context.Context, ref catalog.Ref, digest string) (*upgrade.Build, error) {
+	manifest, err := pl.Content.ReadManifest(ctx, ref.Repository, digest)
+	if err != nil {
+		request := transfer.Request{Repository: ref.Repository, Tag: ref.Tag, Root: digest}
+		manifest, err = pl.Sites.ManifestFromPeers(ctx, request.Purpose(), digest)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return upgrade.ParseBuild(manifest.Content)
+}
+
+// checkBuild refuses a build without a signature, and one that is older than the final build.
+func (pl *Planner) checkBuild(ctx context.Context, build *upgrade.Build) error {
+	if len(build.Envelope.Signatures) == 0 {
+		return fmt.Errorf("%w: run 'fanoutctl upgrade sign', and push it again", upgrade.ErrUnsigned)
+	}
+
+	ref := catalog.Ref{Repository: upgrade.Repository, Tag: upgrade.Tag}
+	rec, _ := pl.Node.Catalog().Get(ref)
+	if digest := catalog.TagDigest(rec); digest != "" {
+		final, err := pl.readBuild(ctx, ref, digest)
+		if err == nil && upgrade.IsNewer(final.Version, build.Version) {
+			return fmt.Errorf("version %s is older than %s, which is final", build.Version, final.Version)
+		}
+	}
+	return nil
+}
+
+// checkSitesFor returns a warning for each reason why sites will not take a build. It fails if none would.
+func (pl *Planner) checkSitesFor(build *upgrade.Build) (warnings []string, err error) {
+	sitesByReason := map[string][]string{}
+	anyTakesUpgrades := false
+	anyIsNotNewer := false
+	for _, site := range pl.Node.Health().Sites {
+		if site.GetVersion() == "" || states.OfSite(site) == states.SiteUnknown {
+			continue // The preview lists it as not ready.
+		}
+
+		takesUpgrades, reason := pl.whyNotUpgraded(site, build)
+		if reason != "" {
+			sitesByReason[reason] = append(sitesByReason[reason], site.GetSite())
+		}
+		if takesUpgrades {
+			anyTakesUpgrades = true
+			anyIsNotNewer = anyIsNotNewer || !upgrade.IsNewer(site.GetVersion(), build.Version)
+		}
+	}
+
+	if !anyTakesUpgrades {
+		return nil, fmt.Errorf("no site takes upgrades: install your public key as %s, as docs/upgrade.md says", upgrade.KeysFile)
+	}
+	if !anyIsNotNewer {
+		return nil, fmt.Errorf("version %s is older than the version of each site, and no site goes back to it", build.Version)
+	}
+
+	for _, reason := range slices.Sorted(maps.Keys(sitesByReason)) {
+		sites := phrase.List(slices.Sorted(slices.Values(sitesByReason[reason])), maxNamedSites)
+		warnings = append(warnings, fmt.Sprintf("%s will not be upgraded: %s", sites, reason))
+	}
+	return warnings, nil
+}
+
+// whyNotUpgraded returns why a site will not take a build, or "" if it should.
+func (pl *Planner) whyNotUpgraded(site *treev1.SiteHealth, build *upgrade.Build) (takesUpgrades bool, reason string) {
+	if why := rollout.WhyNoUpgrades(site, pl.Overview.Subscribes(site.GetGroup(), upgrade.Repository)); why != nil {
+		return false, why.GetText() + "; its group counts as offline"
+	}
+	if upgrade.IsNewer(site.GetVersion(), build.Version) {
+		return true, "it runs a newer version"
+	}
+
+	var keys []upgrade.KeyID
+	for _, id := range site.GetUpgrade().GetKeys() {
+		keys = append(keys, upgrade.KeyID(id))
+	}
+	if !build.Names(keys) {
+		return true, "none of its keys has signed the build, so its group will fail"
+	}
+	return true, ""
+}
