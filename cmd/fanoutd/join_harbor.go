@@ -61,7 +61,7 @@ func (j *joiner) becomeAgent(ctx context.Context, file string) error {
 	if hasAdminPassword {
 		return j.execAgentWithoutPassword(ctx, file)
 	}
-	return runAgent(ctx, j.stderr, configFile(file), j.logLevel)
+	return launchAgent(ctx, j.stderr, configFile(file), j.logLevel)
 }
 
 // execAgentWithoutPassword executes this program again as the agent, without the administrator's password in its

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/fanout-io/fanout/cmd/internal/flaghelp"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/internal/transport/deflate"
@@ -101,11 +102,13 @@ func rootCommand(stderr io.Writer) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case check:
+				delegateToChosenVersion(stderr, configFile(file), level, "--check")
 				return checkConfig(cmd, file, level)
 			case ready:
+				delegateToChosenVersion(io.Discard, configFile(file), level, "--ready")
 				return checkReady(cmd, file)
 			}
-			return runAgent(cmd.Context(), stderr, configFile(file), level)
+			return launchAgent(cmd.Context(), stderr, configFile(file), level)
 		},
 	}
 
@@ -164,7 +167,9 @@ var grpcLoggerOnce sync.Once
 
 // runSupervisor runs the agent with the configuration cfg until ctx ends. On SIGHUP it reloads the
 // configuration from source. If systemd has started the process, it reports the agent's state there.
-func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, cfg *config.Config, level string) error {
+func runSupervisor(
+	ctx context.Context, stderr io.Writer, source configSource, cfg *config.Config, level string, surroundings *env.Env,
+) error {
 	logger, err := newLogger(stderr, level)
 	if err != nil {
 		return err
@@ -186,6 +191,7 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 		Logger:        logger,
 		Tracer:        tracer,
 		Configuration: source,
+		Env:           surroundings,
 		ProfileCPU:    true,
 	})
 	if err != nil {
@@ -207,9 +213,9 @@ func runSupervisor(ctx context.Context, stderr io.Writer, source configSource, c
 	// Keep systemd informed: that the agent is ready, that it is still alive, and that it stops.
 	go notifier.reportHealth(ctx, supervisor.Serving(), supervisor.Alive)
 	cancelNotification := context.AfterFunc(ctx, func() {
-		// Do not report a stop when a standby becomes headquarters. The process continues then, and systemd
-		// would wait for it to end.
-		if !isLeavingStandby(ctx) {
+		// Do not report a stop when a standby becomes headquarters, or another version starts. The process
+		// continues then, and systemd would wait for it to end.
+		if !isLeavingStandby(ctx) && !isSwitchingVersion(ctx) {
 			notifier.notifyStopping()
 		}
 	})

@@ -48,7 +48,7 @@ Without one it waits, and logs what it needs. Then the command runs the agent wi
 			if err != nil {
 				return err
 			}
-			return runAgent(ctx, stderr, thisPod, level)
+			return runAgent(ctx, stderr, thisPod, level, nil /* surroundings */)
 		},
 	}
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/app/install/backup"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -19,8 +20,8 @@ import (
 var errLeavesStandby = fmt.Errorf("%w: the standby becomes headquarters", context.Canceled)
 
 // runAgent runs the agent until ctx ends. If the agent is a standby that becomes headquarters, runAgent
-// restarts it in the same process, so that no service manager is needed.
-func runAgent(ctx context.Context, stderr io.Writer, source configSource, level string) error {
+// restarts it in the same process, so that no service manager is needed. surroundings may be nil.
+func runAgent(ctx context.Context, stderr io.Writer, source configSource, level string, surroundings *env.Env) error {
 	for {
 		cfg, err := source.Load()
 		if err != nil {
@@ -37,7 +38,7 @@ func runAgent(ctx context.Context, stderr io.Writer, source configSource, level 
 		if cfg.Raft.Standby {
 			go watchStandby(agentCtx, source, stop)
 		}
-		err = runSupervisor(agentCtx, stderr, source, cfg, level)
+		err = runSupervisor(agentCtx, stderr, source, cfg, level, surroundings)
 		stop(nil)
 		if err != nil {
 			return err
