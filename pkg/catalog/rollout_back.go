@@ -114,8 +114,9 @@ func (a *advancer) extendRollback(freezeException *catalogv1.Exception) *Refusal
 
 // refuseRollback refuses to roll back an ended rollout if a later rollout has fixed it, or if it changed nothing.
 func (currentRules) refuseRollback(a *advancer) *Refusal {
+	// The last rollout of an upgrade stands for all that it repeats, even if it has changed nothing itself.
 	rollout := a.rollout
-	if !Ended(rollout) {
+	if !Ended(rollout) || a.machine.isUpgrade(rollout) {
 		return nil
 	}
 
