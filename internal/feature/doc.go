@@ -13,6 +13,9 @@
 // rules that if statements would hide their logic, so their old rules are in files of their own: see
 // pkg/catalog/rules.go.
 //
+// A member can also limit the level, so that its previous version still opens all that the group stores. A refusal
+// for the lack of a level above LowestLimit must therefore get its advice from Advice.
+//
 // # What each level changes
 //
 // The files and names in this list are in pkg/catalog. "The machine" is its state machine, which applies the

@@ -99,6 +99,13 @@ type Config struct {
 	// AwaitsRestore reports whether a headquarters without a catalog must wait for a restore, instead of
 	// starting an empty catalog. A nil function counts as false.
 	AwaitsRestore func() bool
+	// LevelLimit returns the highest feature level to which this member lets its group rise, or 0 for no limit. A
+	// limit below the group's level holds the group where it is. The node calls the function often, and notices a
+	// new result within one heartbeat. A nil function counts as 0.
+	LevelLimit func() uint32
+	// ConfiguredLevelLimit returns raft.maxFeatureLevel, which LevelLimit must include. It only chooses the advice
+	// for lifting the limit: any other limit is taken for that of an upgrade. A nil function counts as 0.
+	ConfiguredLevelLimit func() uint32
 
 	// RaftServerTLS and RaftClientTLS secure raft's connections. If they are nil, raft uses no TLS.
 	RaftServerTLS, RaftClientTLS *tls.Config

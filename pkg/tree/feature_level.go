@@ -3,13 +3,36 @@ package tree
 import (
 	"github.com/hashicorp/raft"
 
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// commonLevel returns the highest feature level that all raft servers of the group support: see package
-// feature. A connected member counts with the level that it reports, and a member that is down with the last
-// level that it has reported. A member that has never reported counts as the oldest level. If the servers
+// levelLimit returns this member's limit for the feature level, or 0 if it has none. isConfigured is true if
+// the limit comes from its configuration.
+func (n *Node) levelLimit() (limit uint32, isConfigured bool) {
+	if n.cfg.LevelLimit != nil {
+		limit = n.cfg.LevelLimit()
+	}
+	if limit == 0 || n.cfg.ConfiguredLevelLimit == nil {
+		return limit, false
+	}
+	return limit, limit == n.cfg.ConfiguredLevelLimit()
+}
+
+// allowedLevel returns the highest feature level that this agent supports, and that no known limit forbids.
+func (n *Node) allowedLevel(snap *catalog.Snapshot) uint32 {
+	ownLimit, _ := n.levelLimit()
+	level := feature.Limited(n.level, ownLimit)
+	for _, m := range snap.Members() {
+		level = feature.Limited(level, m.LevelLimit)
+	}
+	return level
+}
+
+// commonLevel returns the highest feature level that all raft servers of the group support and allow: see package
+// feature. A connected member counts with the level and the limit that it reports, and a member that is down with
+// the last ones that it has reported. A member that has never reported counts as the oldest level. If the servers
 // can't be listed, the result is the group's current level.
 //
 // Before the caller acts on the result, it must hold membersLock, or call commonLevel again while holding it.
@@ -23,10 +46,10 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 	// The report of a connected member replaces its level in the catalog. A server without an entry has level 0.
 	levels := map[raft.ServerID]uint32{}
 	for _, m := range snap.Members() {
-		levels[serverID(m.Site, m.Incarnation)] = m.Level
+		levels[serverID(m.Site, m.Incarnation)] = feature.Limited(m.Level, m.LevelLimit)
 	}
 	for _, m := range l.connectedMembers() {
-		levels[serverID(m.Site, m.Incarnation)] = m.Level
+		levels[serverID(m.Site, m.Incarnation)] = feature.Limited(m.Level, m.LevelLimit)
 	}
 
 	lowest := levels[servers[0].ID]
@@ -36,8 +59,8 @@ func (l *leadership) commonLevel(snap *catalog.Snapshot) uint32 {
 	return lowest
 }
 
-// raiseLevel returns the change that raises the group's feature level to the level that all members support.
-// It returns nil if the group already has that level.
+// raiseLevel returns the change that raises the group's feature level to the level that all members support
+// and allow. It returns nil if the group already has that level, or a higher one.
 func (l *leadership) raiseLevel(snap *catalog.Snapshot) *catalogv1.Change {
 	level := min(l.commonLevel(snap), l.node.level)
 	if level <= snap.Level() {
@@ -47,7 +70,7 @@ func (l *leadership) raiseLevel(snap *catalog.Snapshot) *catalogv1.Change {
 }
 
 // checkMemberLevel refuses a member whose agent is too old to apply the commands of this group's feature
-// level.
+// level. The member's limit does not matter, since its agent can still apply them.
 func (l *leadership) checkMemberLevel(m *catalogv1.Member) error {
 	required := l.node.Catalog().Level()
 	if m.GetLevel() >= required {

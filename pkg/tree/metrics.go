@@ -66,7 +66,7 @@ func newMetrics(
 		m.isLeader, m.head, m.attached, m.children, m.received, m.sent, m.resyncs, m.attachments, m.proposals,
 		gaugeFunc("revision", "Revision of headquarters' catalog that this member has committed.", revision),
 		gaugeFunc("members_connected", "Members connected to this root, itself included; 0 at others.", members),
-		gaugeFunc("feature_level", "Feature level of the group: the newest rules that all its members know.",
+		gaugeFunc("feature_level", "Feature level of the group: the newest rules that all its members know and allow.",
 			level),
 		gaugeFunc("state_differs", "1 while members of the group have different catalogs, and no majority decides "+
 			"which is right.", stateDiffers),

@@ -55,7 +55,7 @@ func (a *attachClient) awaitLevel() {
 	for {
 		snap := n.Catalog()
 		isNewGroup := snap.Position().GetEpoch() == ""
-		if !isNewGroup || snap.Level() >= n.level {
+		if !isNewGroup || snap.Level() >= n.allowedLevel(snap) {
 			return
 		}
 

@@ -341,6 +341,7 @@ func (l *leadership) connectedMembers() []*catalogv1.Member {
 
 // member returns the description of this agent as a member of its group.
 func (n *Node) member() *catalogv1.Member {
+	limit, isConfigured := n.levelLimit()
 	return &catalogv1.Member{
 		Site:          n.cfg.Site,
 		Incarnation:   n.cfg.Incarnation,
@@ -352,6 +353,9 @@ func (n *Node) member() *catalogv1.Member {
 		Level:         n.level,
 		RegistryUrls:  n.cfg.RegistryURLs,
 		ExternalUrl:   n.knownExternalURL(),
+
+		LevelLimit:           limit,
+		LevelLimitConfigured: isConfigured,
 	}
 }
 

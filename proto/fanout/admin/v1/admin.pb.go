@@ -5204,8 +5204,8 @@ type MembersResponse struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// members are sorted by name. They include sites that were added but have not joined yet.
 	Members []*MemberInfo `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
-	// level is the feature level of the group: the highest level that all members have supported at the same
-	// time.
+	// level is the feature level of the group: the highest level that all members have supported and allowed at the
+	// same time.
 	Level         uint32 `protobuf:"varint,40,opt,name=level,proto3" json:"level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5282,9 +5282,14 @@ type MemberInfo struct {
 	// registry_type is harbor, oci, embedded or none.
 	RegistryType string `protobuf:"bytes,8,opt,name=registry_type,json=registryType,proto3" json:"registry_type,omitempty"`
 	// level is the highest feature level that its agent supports, as last reported to the group.
-	Level         uint32 `protobuf:"varint,40,opt,name=level,proto3" json:"level,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Level uint32 `protobuf:"varint,40,opt,name=level,proto3" json:"level,omitempty"`
+	// level_limit is the highest feature level to which this member lets the group rise. It is 0 if there is no limit.
+	LevelLimit uint32 `protobuf:"varint,260,opt,name=level_limit,json=levelLimit,proto3" json:"level_limit,omitempty"`
+	// level_limit_configured means that level_limit is the member's raft.maxFeatureLevel. Otherwise the limit is that of
+	// an upgrade that is not final.
+	LevelLimitConfigured bool `protobuf:"varint,261,opt,name=level_limit_configured,json=levelLimitConfigured,proto3" json:"level_limit_configured,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *MemberInfo) Reset() {
@@ -5378,6 +5383,20 @@ func (x *MemberInfo) GetLevel() uint32 {
 		return x.Level
 	}
 	return 0
+}
+
+func (x *MemberInfo) GetLevelLimit() uint32 {
+	if x != nil {
+		return x.LevelLimit
+	}
+	return 0
+}
+
+func (x *MemberInfo) GetLevelLimitConfigured() bool {
+	if x != nil {
+		return x.LevelLimitConfigured
+	}
+	return false
 }
 
 // VersionRequest says what to report besides the version.
@@ -16126,7 +16145,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fMembersResponse\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x125\n" +
 	"\amembers\x18\x02 \x03(\v2\x1b.fanout.admin.v1.MemberInfoR\amembers\x12\x14\n" +
-	"\x05level\x18( \x01(\rR\x05level\"\xf5\x01\n" +
+	"\x05level\x18( \x01(\rR\x05level\"\xce\x02\n" +
 	"\n" +
 	"MemberInfo\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x0e\n" +
@@ -16137,7 +16156,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0efabric_address\x18\x06 \x01(\tR\rfabricAddress\x12\x14\n" +
 	"\x05state\x18\a \x01(\tR\x05state\x12#\n" +
 	"\rregistry_type\x18\b \x01(\tR\fregistryType\x12\x14\n" +
-	"\x05level\x18( \x01(\rR\x05level\"D\n" +
+	"\x05level\x18( \x01(\rR\x05level\x12 \n" +
+	"\vlevel_limit\x18\x84\x02 \x01(\rR\n" +
+	"levelLimit\x125\n" +
+	"\x16level_limit_configured\x18\x85\x02 \x01(\bR\x14levelLimitConfigured\"D\n" +
 	"\x0eVersionRequest\x12\x18\n" +
 	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
 	"\aconfirm\x18\x02 \x01(\bR\aconfirm\"\xb6\x02\n" +

@@ -1512,9 +1512,16 @@ type Member struct {
 	// data.
 	ExternalUrl string `protobuf:"bytes,10,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
 	// standby means that the member never gets a vote. The state machine doesn't use it.
-	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	// level_limit is the highest feature level to which the group may rise, so that this member can go back to an
+	// earlier version. It is 0 if there is no limit. It never lowers the group's level. An older agent keeps this field
+	// and the field below as unknown data.
+	LevelLimit uint32 `protobuf:"varint,260,opt,name=level_limit,json=levelLimit,proto3" json:"level_limit,omitempty"`
+	// level_limit_configured means that level_limit is the member's raft.maxFeatureLevel. Otherwise the limit is that of
+	// an upgrade that is not final.
+	LevelLimitConfigured bool `protobuf:"varint,261,opt,name=level_limit_configured,json=levelLimitConfigured,proto3" json:"level_limit_configured,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -1627,6 +1634,20 @@ func (x *Member) GetExternalUrl() string {
 func (x *Member) GetStandby() bool {
 	if x != nil {
 		return x.Standby
+	}
+	return false
+}
+
+func (x *Member) GetLevelLimit() uint32 {
+	if x != nil {
+		return x.LevelLimit
+	}
+	return 0
+}
+
+func (x *Member) GetLevelLimitConfigured() bool {
+	if x != nil {
+		return x.LevelLimitConfigured
 	}
 	return false
 }
@@ -10989,7 +11010,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
 	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
-	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\x94\x03\n" +
+	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xed\x03\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12!\n" +
@@ -11004,7 +11025,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\x12!\n" +
 	"\fexternal_url\x18\n" +
 	" \x01(\tR\vexternalUrl\x12\x19\n" +
-	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"\xcb\x03\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x12 \n" +
+	"\vlevel_limit\x18\x84\x02 \x01(\rR\n" +
+	"levelLimit\x125\n" +
+	"\x16level_limit_configured\x18\x85\x02 \x01(\bR\x14levelLimitConfigured\"\xcb\x03\n" +
 	"\rGroupSettings\x12D\n" +
 	"\x06labels\x18\x01 \x03(\v2,.fanout.catalog.v1.GroupSettings.LabelsEntryR\x06labels\x12=\n" +
 	"\tsubscribe\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.SubscriptionR\tsubscribe\x12<\n" +
