@@ -34,9 +34,12 @@ func TestChart_KeepsTexts(t *testing.T) {
 	r := mustRender(t, cluster{}, joinedCity+exposed+`
 secrets: ["0755"]
 persistence: {storageClass: "1.10"}
-config: {labels: {a: "0755", b: "no", c: 2026-01-02}, subscribe: {keep: 3}, fabric: {siblings: no}}`)
+config: {labels: {a: "0755", b: "no", c: 2026-01-02}, subscribe: {keep: 3}, fabric: {siblings: no},
+  raft: {maxFeatureLevel: 11}}`)
 	got := only[*corev1.ConfigMap](t, r).Data["fanoutd.yaml"]
-	for _, want := range []string{`a: "0755"`, `b: "no"`, `c: "2026-01-02"`, "keep: 3", "siblings: false"} {
+	for _, want := range []string{
+		`a: "0755"`, `b: "no"`, `c: "2026-01-02"`, "keep: 3", "siblings: false", "maxFeatureLevel: 11", "listen: 0.0.0.0:7401",
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the configuration lacks %s:\n%s", want, got)
 		}

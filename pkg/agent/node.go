@@ -69,6 +69,8 @@ func (a *Agent) treeConfig() tree.Config {
 	}
 	treeCfg.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
 	treeCfg.AwaitsRestore = a.boot.AwaitsRestore
+	treeCfg.LevelLimit = a.levelLimit
+	treeCfg.ConfiguredLevelLimit = a.configuredLevelLimit
 	treeCfg.OnParent = a.parentChanged
 	treeCfg.ServeTunnel = a.serveTunnel
 	treeCfg.TunnelOptions = a.tunnelOptions()
@@ -97,4 +99,14 @@ func (a *Agent) treeConfig() tree.Config {
 		}
 	}
 	return treeCfg
+}
+
+// levelLimit returns the highest feature level to which this agent lets its group rise, or 0 for no limit.
+func (a *Agent) levelLimit() uint32 {
+	return a.configuredLevelLimit()
+}
+
+// configuredLevelLimit returns raft.maxFeatureLevel, which a reload can change.
+func (a *Agent) configuredLevelLimit() uint32 {
+	return uint32(a.activeConfig().Raft.MaxFeatureLevel)
 }

@@ -11,16 +11,19 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Reload applies new rate limits, and reads the certificates again. All other changes need a restart. If cfg
-// contains such a change, or if it has faults (see config.Config.Faults), Reload changes nothing and returns
-// an error.
+// Reload applies new rate limits and a new limit of the feature level, and reads the certificates again. All
+// other changes need a restart. If cfg contains such a change, or if it has faults (see config.Config.Faults),
+// Reload changes nothing and returns an error.
 func (a *Agent) Reload(cfg *config.Config) error {
 	if err := setup.RefuseFaults(cfg); err != nil {
 		return err
 	}
 	if setup.NeedsRestart(a.Config, cfg) {
-		return fmt.Errorf("the configuration changed in more than limits.download and limits.upload; restart the " +
-			"agent to apply that")
+		return fmt.Errorf("the configuration changed in more than limits.download, limits.upload and " +
+			"raft.maxFeatureLevel; restart the agent to apply that")
+	}
+	if err := setup.CheckLevelLimitChange(a.activeConfig(), cfg); err != nil {
+		return err
 	}
 
 	cert, err := setup.LoadHTTPCert(cfg)

@@ -105,6 +105,9 @@ type Raft struct {
 	// Standby turns a witness of headquarters into a member that never votes. A witness is a site without a
 	// registry.
 	Standby bool `yaml:"standby"`
+	// MaxFeatureLevel is the highest feature level to which the group may rise, so that it can go back to an
+	// earlier version. It is 0 if there is no limit.
+	MaxFeatureLevel int `yaml:"maxFeatureLevel"`
 }
 
 // Fabric configures the gRPC server for child groups, other members and fanoutctl.

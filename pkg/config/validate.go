@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/url"
 	"regexp"
@@ -15,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fanout-io/fanout/internal/auth/origin"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pattern"
@@ -174,6 +176,7 @@ func (c *Config) validate(v *validator) {
 
 	c.validateAddresses(v)
 	c.validateMembers(v)
+	c.validateMaxFeatureLevel(v)
 	c.validateParents(v)
 	c.validateRegistry(v)
 	c.validatePolicy(v)
@@ -269,6 +272,17 @@ func (c *Config) validateMembers(v *validator) {
 	}
 	if len(c.Raft.Members) > maxMembers {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
+	}
+}
+
+// validateMaxFeatureLevel checks raft.maxFeatureLevel. A level that this version does not know yet is allowed, so
+// that the key can stay when the site goes back to this version.
+func (c *Config) validateMaxFeatureLevel(v *validator) {
+	limit := c.Raft.MaxFeatureLevel
+	isInRange := limit >= feature.LowestLimit && limit <= math.MaxInt32
+	if limit != 0 && !isInRange {
+		v.fail("raft.maxFeatureLevel", "is %d; write the feature level of the version that you may go back to, which is %d or higher, or remove the key",
+			limit, feature.LowestLimit)
 	}
 }
 

@@ -11,6 +11,7 @@ non_text_keys:
   - limits.upload
   - publish.copies
   - publish.deleteLimit
+  - raft.maxFeatureLevel
   - raft.standby
   - registry.auth.anonymousPull
   - registry.gc.grace

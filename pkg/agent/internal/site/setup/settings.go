@@ -13,7 +13,8 @@ import (
 )
 
 // NeedsRestart reports whether cfg differs from the active configuration in a key that a reload can't change.
-// A reload changes only limits.download and limits.upload. Faults is not a key, so it is ignored, too.
+// A reload changes only limits.download, limits.upload and raft.maxFeatureLevel. Faults is not a key, so it is
+// ignored, too.
 func NeedsRestart(active, cfg *config.Config) bool {
 	current := *active
 	next := *cfg
@@ -21,6 +22,7 @@ func NeedsRestart(active, cfg *config.Config) bool {
 	// Make the copies equal in the fields that do not count.
 	current.Limits.Download = next.Limits.Download
 	current.Limits.Upload = next.Limits.Upload
+	current.Raft.MaxFeatureLevel = next.Raft.MaxFeatureLevel
 	current.Faults = next.Faults
 	return !reflect.DeepEqual(current, next)
 }
