@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -35,10 +36,14 @@ func checkLevel(ctx context.Context, c *client.Client, level uint32, neededFor s
 
 	// An agent of another group refuses the settings, and says where to apply them.
 	isHeadquarters := grouppath.Parent(members.GetGroup()) == ""
-	if isHeadquarters && members.GetLevel() < level {
-		return errHeadquartersTooOld(neededFor)
+	if !isHeadquarters || members.GetLevel() >= level {
+		return nil
 	}
-	return nil
+
+	if reason := feature.LimitAdvice(members.GetMembers(), level); reason != "" {
+		return fmt.Errorf("headquarters can't use %s yet: %s", neededFor, reason)
+	}
+	return errHeadquartersTooOld(neededFor)
 }
 
 func errHeadquartersTooOld(neededFor string) error {

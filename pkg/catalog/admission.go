@@ -37,7 +37,7 @@ func newAdmissions() sorted.Set[*catalogv1.Admission] {
 func (m *Machine) admit(given *catalogv1.Admission) *Refusal {
 	switch {
 	case m.level < feature.Verifiers:
-		return refuse(ErrInvalid, "admissions can't be stored yet: upgrade all members of headquarters first")
+		return refuse(ErrInvalid, "admissions can't be stored yet: %s", m.levelAdvice(feature.Verifiers))
 	case !m.isHeadquarters:
 		return refuse(ErrNotHeadquarters, "admissions are kept at headquarters only")
 	case !ValidDigest(given.GetDigest()):

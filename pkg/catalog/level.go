@@ -67,6 +67,11 @@ func checkLevel(cmd *catalogv1.Command) error {
 	return nil
 }
 
+// levelAdvice says how headquarters gets a feature level that it lacks. It is for refusals, which are never stored.
+func (m *Machine) levelAdvice(needed uint32) string {
+	return feature.Advice(m.members, needed, "upgrade all members of headquarters first")
+}
+
 // Level returns the group's feature level. It never decreases. All further commands are written at this
 // level.
 func (s *Snapshot) Level() uint32 { return s.groupLevel }

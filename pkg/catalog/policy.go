@@ -49,7 +49,7 @@ func (m *Machine) setPolicies(set *catalogv1.SetPolicies) *Refusal {
 	}
 	hasVerifiers := func(p *catalogv1.Policy) bool { return len(p.Require) > 0 }
 	if m.level < feature.Verifiers && slices.ContainsFunc(list, hasVerifiers) {
-		return refuse(ErrInvalid, "require in a policy: upgrade all members of headquarters first")
+		return refuse(ErrInvalid, "require in a policy: %s", m.levelAdvice(feature.Verifiers))
 	}
 
 	if samePolicies(list, m.policies) {

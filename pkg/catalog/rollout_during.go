@@ -24,8 +24,8 @@ import (
 func (m *Machine) refuseDuringGates(p *catalogv1.Plan) *Refusal {
 	hasDuring := func(w *catalogv1.Wave) bool { return len(w.GetDuring()) > 0 }
 	if m.level < feature.ContinuousChecks && slices.ContainsFunc(p.GetWaves(), hasDuring) {
-		return refuse(ErrInvalid, "gates during a wave need feature level %d: upgrade all agents of headquarters",
-			feature.ContinuousChecks)
+		return refuse(ErrInvalid, "gates during a wave need feature level %d: %s", feature.ContinuousChecks,
+			feature.Advice(m.members, feature.ContinuousChecks, "upgrade all agents of headquarters"))
 	}
 	return nil
 }

@@ -138,7 +138,17 @@ type MemberInfo struct {
 	State         string `json:"state"`
 	RegistryType  string `json:"registryType"`
 	FeatureLevel  uint32 `json:"featureLevel"`
+	// FeatureLevelLimit is the highest feature level to which the member lets its group rise, or 0 for no limit.
+	FeatureLevelLimit uint32 `json:"featureLevelLimit,omitempty"`
+	// FeatureLevelLimitedBy is the origin of that limit: "configuration" or "upgrade".
+	FeatureLevelLimitedBy string `json:"featureLevelLimitedBy,omitempty"`
 }
+
+// These are the values of MemberInfo.FeatureLevelLimitedBy.
+const (
+	limitedByConfiguration = "configuration"
+	limitedByUpgrade       = "upgrade"
+)
 
 // MemberAdded is the document of `member add`.
 type MemberAdded struct {
@@ -366,7 +376,21 @@ func MemberInfoOf(m *adminv1.MemberInfo) MemberInfo {
 		State:         m.GetState(),
 		RegistryType:  m.GetRegistryType(),
 		FeatureLevel:  m.GetLevel(),
+
+		FeatureLevelLimit:     m.GetLevelLimit(),
+		FeatureLevelLimitedBy: levelLimitOrigin(m),
 	}
+}
+
+// levelLimitOrigin returns the origin of a member's limit for the feature level, or "" if it has no limit.
+func levelLimitOrigin(m *adminv1.MemberInfo) string {
+	switch {
+	case m.GetLevelLimit() == 0:
+		return ""
+	case m.GetLevelLimitConfigured():
+		return limitedByConfiguration
+	}
+	return limitedByUpgrade
 }
 
 // timeOrNil converts a timestamp. It returns nil if the timestamp is missing, zero, or not valid in RFC 3339.

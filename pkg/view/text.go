@@ -342,7 +342,7 @@ func (e Event) Text(s Style) string {
 	return strings.TrimRight(line, " ") + "\n"
 }
 
-// Text returns the name of the group and a table of its members.
+// Text returns the name of the group, a table of its members, and their limits for the feature level.
 func (d Members) Text(s Style) string {
 	rows := make([][]cell, 0, len(d.Members))
 	for _, m := range d.Members {
@@ -359,7 +359,29 @@ func (d Members) Text(s Style) string {
 	}
 
 	return fmt.Sprintf("group %s\n\n", s.paint(bold, Clean(d.Group))) +
-		table(s, []string{"SITE", "ROLE", "VOTE", "STATE", "REGISTRY", "RAFT", "FABRIC", "ID"}, rows)
+		table(s, []string{"SITE", "ROLE", "VOTE", "STATE", "REGISTRY", "RAFT", "FABRIC", "ID"}, rows) +
+		d.levelLimitsText()
+}
+
+// levelLimitsText returns a paragraph with the members' limits for the feature level, or "" if there are none.
+func (d Members) levelLimitsText() string {
+	var lines []string
+	for _, m := range d.Members {
+		if m.FeatureLevelLimit == 0 {
+			continue
+		}
+		origin := "until its upgrade is final"
+		if m.FeatureLevelLimitedBy == limitedByConfiguration {
+			origin = "with raft.maxFeatureLevel"
+		}
+		lines = append(lines, fmt.Sprintf("%s knows level %d, and limits the group to %d %s.\n",
+			Clean(m.Site), m.FeatureLevel, m.FeatureLevelLimit, origin))
+	}
+
+	if len(lines) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("\nThe group has feature level %d.\n", d.FeatureLevel) + strings.Join(lines, "")
 }
 
 // Text reports in one line what was saved, and to which file.

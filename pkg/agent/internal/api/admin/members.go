@@ -238,6 +238,8 @@ func (s *GroupHandlers) listMembers() []*adminv1.MemberInfo {
 			info.FabricAddress = m.GetFabricAddress()
 			info.RegistryType = m.GetRegistryType()
 			info.Level = m.GetLevel()
+			info.LevelLimit = m.GetLevelLimit()
+			info.LevelLimitConfigured = m.GetLevelLimitConfigured()
 		}
 		if state := stateOfSite[server.Site]; state != "" {
 			info.State = state

@@ -70,8 +70,9 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	level, neededFor := requiredLevel(req, snap.Access())
 	if snap.Level() < level {
 		if !s.Node.WaitForLevel(ctx, level) {
-			return nil, status.Errorf(codes.FailedPrecondition, "%s can't be stored yet: upgrade all members of %s first",
-				neededFor, s.Config.Group)
+			upgrade := "upgrade all members of " + s.Config.Group + " first"
+			return nil, status.Errorf(codes.FailedPrecondition, "%s can't be stored yet: %s",
+				neededFor, feature.Advice(s.Node.Catalog().Members(), level, upgrade))
 		}
 		return s.prepare(ctx, actor, edit)
 	}

@@ -95,7 +95,7 @@ func (m *Member) WaitForCatalog(ctx context.Context) (hasCatalog bool) {
 // levelTimeout is how long a new leader may take to learn the versions of all members.
 const levelTimeout = 10 * time.Second
 
-// WaitForLevel waits until all members of the group support a feature level, and reports whether they do. It
+// WaitForLevel waits until the group has a feature level, and reports whether it does. It
 // gives up after levelTimeout, or when ctx ends.
 func (m *Member) WaitForLevel(ctx context.Context, level uint32) (isSupported bool) {
 	ctx, cancel := context.WithTimeout(ctx, levelTimeout)
