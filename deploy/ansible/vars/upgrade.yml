@@ -19,3 +19,7 @@ held_groups: "{{ (unreachable_sites + groups.fanout_held | default([])) | map('e
 held_sites: >-
   {{ group_of | dict2items | selectattr('value', 'in', held_groups) | map(attribute='key') | intersect(remaining_sites) }}
 waiting_sites: "{{ remaining_sites | reject('in', held_sites) | list }}"
+
+# The number after limit_level becomes raft.maxFeatureLevel, and 0 removes that key.
+limits_level: "{{ fanout_max_feature_level is defined }}"
+limit_level: "{{ ansible_facts.python.executable | quote }} {{ cache }}/limit-level.py {{ config }}"

@@ -29,7 +29,17 @@
 
     - name: Install the package, which restarts the agent
       # The installation has its full time, even if the lock comes at the last moment.
-      ansible.builtin.shell: >-
+      # 0.7.0 refuses raft.maxFeatureLevel. So the key is set only now, and is removed if that version stays.
+      ansible.builtin.shell: |
+        {% if limits_level %}
+        {{ limit_level }} {{ fanout_max_feature_level }} || exit
+        remove_unknown_limit() {
+          if /usr/bin/fanoutd --config {{ config }} --check 2>&1 | grep -q 'unknown key raft.maxFeatureLevel'; then
+            {{ limit_level }} 0
+          fi
+        }
+        trap remove_unknown_limit EXIT
+        {% endif %}
         timeout {{ 2 * (wait_seconds | int) }} {{ with_lock }} {{ package.reinstall if same_version else package.install }}
       when: others_are_ready
       register: installation

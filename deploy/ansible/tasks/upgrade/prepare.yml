@@ -1,6 +1,17 @@
 - ansible.builtin.import_tasks: ../facts.yml
 - ansible.builtin.import_tasks: ../copy.yml
 
+- name: Check the limit of the feature level
+  ansible.builtin.assert:
+    that: fanout_max_feature_level | string is match('(0|1[1-9]|[2-9][0-9])$')
+    fail_msg: fanout_max_feature_level must be a feature level from 11 on, or 0 to remove the limit.
+    quiet: true
+  when: limits_level
+
+- name: Copy the script that limits the feature level
+  ansible.builtin.copy: {src: limit-level.py, dest: "{{ cache }}/limit-level.py", mode: "0644"}
+  when: limits_level
+
 - name: Read the new version
   ansible.builtin.command: "{{ package.file_version }}"
   register: offered
@@ -51,3 +62,10 @@
 - name: Check the sites that already have the package
   ansible.builtin.include_tasks: verify.yml
   when: has_package
+
+# The reload does not depend on a change, since an earlier run may have ended between the two commands.
+- name: Change the limit of the feature level at those sites
+  ansible.builtin.shell: "{{ limit_level }} {{ fanout_max_feature_level }} && systemctl reload fanoutd"
+  when: limits_level and has_package
+  register: limit
+  changed_when: limit.stdout == 'changed'
