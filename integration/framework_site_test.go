@@ -40,6 +40,7 @@ type site struct {
 	fallback []string
 	members  []*site
 	extra    string       // more configuration
+	raftKeys string       // more lines of the section raft
 	keys     string       // more keys of the embedded registry, each after a comma
 	link     *proxy       // in front of fabric, to count its traffic
 	gate     string       // address in front of fabric, if something else than link is there
@@ -167,6 +168,7 @@ func (s *site) config() string {
 	for _, m := range s.members {
 		fmt.Fprintf(b, "    %s: %s\n", m.name, m.advertisedRaft())
 	}
+	b.WriteString(s.raftKeys)
 	fmt.Fprintf(b, "fabric:\n  listen: %s\n  advertise: %s\n  socket: %s\n", s.fabric, s.advertised(), filepath.Join(filepath.Dir(s.dir), "s"))
 	if len(s.parents) > 0 {
 		fmt.Fprintf(b, "  parents: [%s]\n", strings.Join(s.parents, ", "))

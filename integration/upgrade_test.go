@@ -165,17 +165,7 @@ func (u *upgrade) fill() {
 	u.release = push(t, b, "prod/web:1", image(t, 16<<10, 2))
 	u.published("prod/web:1", u.release)
 	u.old.mustRun(a, "promote", "prod/web:1", "--plan", plan, "--yes")
-	eventually(t, "the promotion waits for an approval", func() error {
-		var list struct{ Rollouts []struct{ ID, Phase string } }
-		a.ctlJSON(&list, "rollout", "list")
-		for _, r := range list.Rollouts {
-			if r.Phase == "awaiting-approval" {
-				u.running = r.ID
-				return nil
-			}
-		}
-		return fmt.Errorf("%+v", list)
-	})
+	u.running = a.waitRolloutAwaitsApproval()
 	for ref, digest := range u.delivered {
 		a.waitDeliveredEverywhere(ref, digest)
 	}
@@ -465,4 +455,21 @@ func (u *upgrade) refusesTheOld(format int) {
 	s.waitReady()
 	digest := push(t, u.sites["hq-a"], "app/last:1", image(t, 16<<10, 1))
 	waitServes(t, u.sites["sz-a"], "app/last:1", digest)
+}
+
+// waitRolloutAwaitsApproval returns the ID of a rollout that awaits an approval.
+func (s *site) waitRolloutAwaitsApproval() (id string) {
+	s.t.Helper()
+	eventually(s.t, "a rollout awaits an approval", func() error {
+		var list struct{ Rollouts []struct{ ID, Phase string } }
+		s.ctlJSON(&list, "rollout", "list")
+		for _, r := range list.Rollouts {
+			if r.Phase == "awaiting-approval" {
+				id = r.ID
+				return nil
+			}
+		}
+		return fmt.Errorf("%+v", list)
+	})
+	return id
 }
