@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/domain/serving"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/setup"
@@ -103,7 +104,17 @@ func (a *Agent) treeConfig() tree.Config {
 
 // levelLimit returns the highest feature level to which this agent lets its group rise, or 0 for no limit.
 func (a *Agent) levelLimit() uint32 {
-	return a.configuredLevelLimit()
+	configured := a.configuredLevelLimit()
+	if a.versions == nil {
+		return configured
+	}
+
+	// Until its upgrade is final, the previous version must be able to open all that this one stores.
+	candidate := a.versions.State().Next
+	if candidate == nil || candidate.Digest != a.env.Launcher.Running {
+		return configured
+	}
+	return feature.Limited(candidate.Level, configured)
 }
 
 // configuredLevelLimit returns raft.maxFeatureLevel, which a reload can change.

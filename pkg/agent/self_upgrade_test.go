@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/app/install/backup"
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -49,6 +50,16 @@ func (f *fleet) requirePromoteRefused(version string, waves []string, words ...s
 	f.t.Helper()
 	_, err := f.hq.admin.StartRollout(f.t.Context(), upgradeRequest(version, waves...))
 	must(f.t, checkContains(fmt.Sprint(err), words...))
+}
+
+// waitLevelLimit waits until each member of each group has announced a limit of the feature level.
+func (f *fleet) waitLevelLimit(want uint32) {
+	f.t.Helper()
+	for name, m := range f.machines {
+		until(f.t, fmt.Sprint(name, " has the limit ", want), func() bool {
+			return m.running().Node.Catalog().Member(name).GetLevelLimit() == want
+		})
+	}
 }
 
 func (f *fleet) leaderOf(site string) (leader string) {
@@ -110,6 +121,8 @@ func testSelfUpgrade(t *testing.T) {
 	_, err = backup.Read(saved)
 	must(t, err)
 
+	f.waitLevelLimit(feature.Latest)
+
 	f.pushBuild("1.2.0", f.key)
 	f.requirePromoteRefused("1.2.0", wavesOf("hq/gd/sz", "hq/gd"), "is not final yet", "rollout finalize")
 
@@ -125,6 +138,7 @@ func testSelfUpgrade(t *testing.T) {
 	for _, name := range all {
 		f.waitWhy(name, "runs version 1.1.0 for good")
 	}
+	f.waitLevelLimit(0)
 
 	// The next upgrade starts from the final one, which is then the only other program on the disk.
 	p = f.promote("1.2.0", wavesOf("hq/gd/**")...)

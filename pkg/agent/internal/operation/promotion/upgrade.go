@@ -29,8 +29,9 @@ func (pl *Planner) CheckUpgrade(ctx context.Context, r *catalogv1.Rollout) (warn
 	if !upgrade.IsRollout(r) {
 		return nil, nil
 	}
-	if pl.Node.Catalog().Level() < feature.Upgrades {
-		return nil, UpgradeRequired("upgrade through the tree")
+	if snap := pl.Node.Catalog(); snap.Level() < feature.Upgrades {
+		advice := feature.Advice(snap.Members(), feature.Upgrades, "upgrade all members of headquarters by package first")
+		return nil, status.Error(codes.FailedPrecondition, "upgrades through the tree are not possible yet: "+advice)
 	}
 	if slices.ContainsFunc(r.GetPlan().GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
 		return nil, status.Error(codes.FailedPrecondition,
