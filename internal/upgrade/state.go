@@ -44,8 +44,10 @@ type Candidate struct {
 	Installed
 	Phase Phase `json:"phase"`
 
-	// Trials counts how often a trial has begun.
-	Trials int `json:"trials,omitempty"`
+	// Trials counts how often a trial has begun, and Strikes how often it has failed where the previous version
+	// succeeded.
+	Trials  int `json:"trials,omitempty"`
+	Strikes int `json:"strikes,omitempty"`
 	// Rollout is the ID of the rollout that has ordered the last trial. It is empty if the upgrade was final.
 	Rollout string `json:"rollout,omitempty"`
 	// Checks are those that the previous version has passed before the trial. The candidate must pass them, too.

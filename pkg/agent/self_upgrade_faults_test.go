@@ -9,8 +9,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 var (
@@ -43,7 +41,7 @@ func upgradeWithFaults(t *testing.T, random *rand.Rand) {
 		pause(2 * time.Minute)
 		if random.IntN(2) == 0 {
 			m := f.machines[all[random.IntN(len(all))]]
-			t.Logf("%s loses its power as %+v", m.name, m.state().Next != nil && m.state().Next.IsActive())
+			t.Logf("%s loses its power, and runs a candidate: %v", m.name, m.state().Next.IsActive())
 			m.kill()
 			pause(90 * time.Second)
 			m.powerOn()
@@ -76,7 +74,7 @@ func upgradeWithFaults(t *testing.T, random *rand.Rand) {
 		f.waitRollout(p, catalog.RolloutRolledBack)
 		f.waitVersion(packagedVersion, all...)
 	} else {
-		f.finishDespiteFalseBlame(p)
+		f.waitRollout(p, catalog.RolloutSucceeded)
 		f.waitVersion("1.1.0", all...)
 	}
 	for ref, digest := range pushed {
@@ -89,36 +87,4 @@ func upgradeWithFaults(t *testing.T, random *rand.Rand) {
 func isAtRest(a *Agent) bool {
 	state := upgrade.StateName(a.upgrader.Report().GetState())
 	return state != "waiting" && state != "returning" && state != "unspecified"
-}
-
-// finishDespiteFalseBlame waits until the rollout has succeeded. A link that returns just when the previous version
-// starts makes a good build look guilty, so it retries a failed group once.
-func (f *fleet) finishDespiteFalseBlame(p startedRollout) {
-	hasRetried := false
-	f.waitSlowly("the rollout succeeds", func() error {
-		hq := f.machines["hq-a"].running()
-		if hq == nil {
-			return fmt.Errorf("headquarters restarts")
-		}
-
-		r := hq.Node.Catalog().Rollout(p.id)
-		if r.GetPhase() == catalog.RolloutPaused && !hasRetried {
-			f.t.Logf("the rollout is paused: %s", r.GetReason())
-			hasRetried = true
-			f.retryFailed(p, r)
-		}
-		return checkContains(fmt.Sprint("phase ", r.GetPhase(), r.GetReason(), r.GetGroups()), "phase succeeded")
-	})
-}
-
-func (f *fleet) retryFailed(p startedRollout, r *catalogv1.Rollout) {
-	for _, g := range r.GetGroups() {
-		if g.GetPhase() == catalog.GroupFailed {
-			must(f.t, checkContains(g.GetReason(), "has not reached its parent"))
-			req := &adminv1.SteerRolloutRequest{Id: p.id, Verb: catalog.SteerRetry, Group: g.GetGroup()}
-			_, err := f.hq.admin.SteerRollout(f.t.Context(), req)
-			must(f.t, err)
-		}
-	}
-	p.steer(catalog.SteerResume)
 }

@@ -165,13 +165,14 @@ func cutOffFrom(e *env.Env, other *site) {
 
 func TestSelfUpgrade_BadBuildStopsAtOneMember(t *testing.T) {
 	for _, tt := range []struct {
-		name  string
-		fault upgrade.Fault
-		want  string
+		name   string
+		fault  upgrade.Fault
+		want   string
+		trials int
 	}{
-		{"crashes", upgrade.Crashed, "it crashed"},
-		{"hangs", upgrade.Hung, "it hung"},
-		{"can't connect", "", "has not reached its parent"},
+		{"crashes", upgrade.Crashed, "it crashed", 1},
+		{"hangs", upgrade.Hung, "it hung", 1},
+		{"can't connect", "", "has not reached its parent", 2},
 	} {
 		subtestInWorld(t, tt.name, func(t *testing.T) {
 			f := startFleet(t, hqAndThree())
@@ -192,7 +193,7 @@ func TestSelfUpgrade_BadBuildStopsAtOneMember(t *testing.T) {
 			f.waitProblem()
 
 			time.Sleep(upgrade.TrialLimit)
-			f.requireStarts("1.1.0", canary)
+			f.requireStarts("1.1.0", slices.Repeat([]string{canary}, tt.trials)...)
 
 			// The log outlasts the rollback, and the problem does not.
 			p.steer(catalog.SteerRollback)

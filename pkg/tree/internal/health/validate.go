@@ -92,7 +92,7 @@ func checkSite(h *treev1.SiteHealth) error {
 func limitUpgrade(h *treev1.SiteHealth) {
 	const maxUpgradeBytes = 16 << 10
 	upgrade := h.GetUpgrade()
-	hasValidTexts := message.ValidText(upgrade.GetDigest(), upgrade.GetVersion(), upgrade.GetPackageVersion())
+	hasValidTexts := message.ValidText(upgrade.GetDigest(), upgrade.GetVersion(), upgrade.GetPackageVersion(), upgrade.GetPlatform())
 	if !hasValidTexts || proto.Size(upgrade) > maxUpgradeBytes {
 		h.Upgrade = &treev1.Upgrade{State: upgrade.GetState()}
 	}

@@ -7072,7 +7072,9 @@ type Upgrade struct {
 	// package_version is the version of the installed package. It is empty if that is the running version.
 	PackageVersion string `protobuf:"bytes,6,opt,name=package_version,json=packageVersion,proto3" json:"package_version,omitempty"`
 	// keys are the first four bytes of the SHA-256 of each installed key. They only serve for warnings.
-	Keys          []uint32 `protobuf:"fixed32,7,rep,packed,name=keys,proto3" json:"keys,omitempty"`
+	Keys []uint32 `protobuf:"fixed32,7,rep,packed,name=keys,proto3" json:"keys,omitempty"`
+	// platform is the system and the architecture of the site's program, such as "linux/amd64".
+	Platform      string `protobuf:"bytes,8,opt,name=platform,proto3" json:"platform,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7154,6 +7156,13 @@ func (x *Upgrade) GetKeys() []uint32 {
 		return x.Keys
 	}
 	return nil
+}
+
+func (x *Upgrade) GetPlatform() string {
+	if x != nil {
+		return x.Platform
+	}
+	return ""
 }
 
 var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
@@ -7752,7 +7761,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"ShownImage\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\tR\x06groups\"\xe9\x03\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\"\x85\x04\n" +
 	"\aUpgrade\x123\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1d.fanout.tree.v1.Upgrade.StateR\x05state\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x18\n" +
@@ -7760,7 +7769,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\v2\x18.fanout.tree.v1.SentenceR\x06reason\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12'\n" +
 	"\x0fpackage_version\x18\x06 \x01(\tR\x0epackageVersion\x12\x12\n" +
-	"\x04keys\x18\a \x03(\aR\x04keys\"\xeb\x01\n" +
+	"\x04keys\x18\a \x03(\aR\x04keys\x12\x1a\n" +
+	"\bplatform\x18\b \x01(\tR\bplatform\"\xeb\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tSTATE_OFF\x10\x01\x12\x0e\n" +

@@ -41,9 +41,8 @@ type servedImage struct{ digest, tag string }
 // Preview completes the response to a dry run. It adds the images that the waves serve now, whether the sites
 // are ready, and warnings.
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
-	if r := resp.GetRollout(); upgrade.IsRollout(r) {
-		resp.Versions = pl.upgradeVersions(ctx, r)
-		resp.Preflight = pl.upgradePreflight(r)
+	if upgrade.IsRollout(resp.GetRollout()) {
+		pl.previewUpgrade(ctx, resp)
 		return
 	}
 

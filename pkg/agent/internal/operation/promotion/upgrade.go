@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/upgrade"
@@ -117,7 +118,55 @@ func (pl *Planner) checkSitesFor(build *upgrade.Build) (warnings []string, err e
 		sites := phrase.List(slices.Sorted(slices.Values(sitesByReason[reason])), maxNamedSites)
 		warnings = append(warnings, fmt.Sprintf("%s will not be upgraded: %s", sites, reason))
 	}
-	return warnings, nil
+	return append(warnings, pl.warnOfMissingBases(build)...), nil
+}
+
+// warnOfMissingBases names the sites that will fetch the whole program, since no site above them has their own.
+func (pl *Planner) warnOfMissingBases(build *upgrade.Build) (warnings []string) {
+	sitesByGroup := pl.sitesByGroup()
+	sitesByVersion := map[string][]string{}
+	for group, sites := range sitesByGroup {
+		for _, site := range sites {
+			fetchesOverLink := group != pl.Config.Group && needsProgram(site, build)
+			if fetchesOverLink && !pl.hasBaseAbove(site, sitesByGroup) {
+				sitesByVersion[site.GetVersion()] = append(sitesByVersion[site.GetVersion()], site.GetSite())
+			}
+		}
+	}
+
+	for _, version := range slices.Sorted(maps.Keys(sitesByVersion)) {
+		sites := phrase.List(slices.Sorted(slices.Values(sitesByVersion[version])), maxNamedSites)
+		warnings = append(warnings, fmt.Sprintf("%s will fetch the whole program: to send a delta instead, first push the build "+
+			"that runs there as %s:%s", sites, upgrade.Repository, version))
+	}
+	return warnings
+}
+
+// needsProgram reports whether a site takes upgrades, and has yet to fetch the program of a build.
+func needsProgram(site *treev1.SiteHealth, build *upgrade.Build) bool {
+	report := site.GetUpgrade()
+	isStaged := report.GetVersion() == build.Version && report.GetState() == treev1.Upgrade_STATE_STAGED
+	return report != nil && !isStaged && upgrade.IsNewer(build.Version, site.GetVersion())
+}
+
+// hasBaseAbove reports whether headquarters' registry, or a machine above a site, has the program that the site runs.
+func (pl *Planner) hasBaseAbove(site *treev1.SiteHealth, sitesByGroup map[string][]*treev1.SiteHealth) bool {
+	version := site.GetVersion()
+	rec, _ := pl.Node.Catalog().Get(catalog.Ref{Repository: upgrade.Repository, Tag: version})
+	if catalog.ShownBy(rec, pl.Config.Group) != "" {
+		return true
+	}
+
+	hasProgram := func(other *treev1.SiteHealth) bool {
+		hasVersion := other.GetVersion() == version || other.GetUpgrade().GetPackageVersion() == version
+		return hasVersion && other.GetUpgrade().GetPlatform() == site.GetUpgrade().GetPlatform()
+	}
+	for group := grouppath.Parent(site.GetGroup()); group != ""; group = grouppath.Parent(group) {
+		if slices.ContainsFunc(sitesByGroup[group], hasProgram) {
+			return true
+		}
+	}
+	return false
 }
 
 // whyNotUpgraded returns why a site will not take a build, or "" if it should.
@@ -127,6 +176,11 @@ func (pl *Planner) whyNotUpgraded(site *treev1.SiteHealth, build *upgrade.Build)
 	}
 	if upgrade.IsNewer(site.GetVersion(), build.Version) {
 		return true, "it runs a newer version"
+	}
+
+	platform := site.GetUpgrade().GetPlatform()
+	if _, hasProgram := build.Programs[platform]; !hasProgram {
+		return true, "the build has no program for " + platform + ", so its group will fail"
 	}
 
 	var keys []upgrade.KeyID

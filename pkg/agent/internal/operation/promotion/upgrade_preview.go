@@ -16,16 +16,27 @@ import (
 
 // The preview of an upgrade is about the sites' programs, so it asks no registry.
 
+// previewUpgrade is Preview for an upgrade.
+func (pl *Planner) previewUpgrade(ctx context.Context, resp *adminv1.StartRolloutResponse) {
+	r := resp.GetRollout()
+	item := r.GetItems()[0]
+	source := catalog.Ref{Repository: sourceRepository(item), Tag: item.GetSourceTag()}
+	build, err := pl.readBuild(ctx, source, item.GetTarget().GetDigest())
+	if err != nil {
+		resp.Warnings = append(resp.Warnings, "the build could not be read for this preview: "+err.Error())
+		return
+	}
+
+	resp.Versions = pl.upgradeVersions(r, build)
+	resp.Preflight = pl.upgradePreflight(r, build)
+}
+
 // upgradeVersions is Versions for an upgrade.
-func (pl *Planner) upgradeVersions(ctx context.Context, r *catalogv1.Rollout) []*adminv1.VersionChange {
+func (pl *Planner) upgradeVersions(r *catalogv1.Rollout, build *upgrade.Build) []*adminv1.VersionChange {
 	item := r.GetItems()[0]
 	change := &adminv1.VersionChange{
 		Ref: destinationRef(item).String(),
-		To:  &adminv1.ImageVersion{Digest: item.GetTarget().GetDigest(), Version: item.GetSourceTag()},
-	}
-	source := catalog.Ref{Repository: sourceRepository(item), Tag: item.GetSourceTag()}
-	if build, err := pl.readBuild(ctx, source, item.GetTarget().GetDigest()); err == nil {
-		change.To.Version = build.Version
+		To:  &adminv1.ImageVersion{Digest: item.GetTarget().GetDigest(), Version: build.Version},
 	}
 
 	sitesByGroup := pl.sitesByGroup()
@@ -61,7 +72,7 @@ func oldestVersion(sites []*treev1.SiteHealth) (oldest string) {
 }
 
 // upgradePreflight is Preflight for an upgrade. CheckUpgrade names the sites that will refuse the build.
-func (pl *Planner) upgradePreflight(r *catalogv1.Rollout) (sites []*adminv1.PreflightSite) {
+func (pl *Planner) upgradePreflight(r *catalogv1.Rollout, build *upgrade.Build) (sites []*adminv1.PreflightSite) {
 	sitesByGroup := pl.sitesByGroup()
 	for _, g := range r.GetGroups() {
 		for _, health := range sitesByGroup[g.GetGroup()] {
@@ -72,6 +83,10 @@ func (pl *Planner) upgradePreflight(r *catalogv1.Rollout) (sites []*adminv1.Pref
 				State:  string(states.OfSite(health)),
 				Reason: health.GetReason(),
 				Shows:  make([]string, len(r.GetItems())),
+			}
+			if needsProgram(health, build) {
+				// The size of a delta is not known before it is made.
+				site.BytesMissing = build.Programs[health.GetUpgrade().GetPlatform()].Size
 			}
 			if overview.IsSilent(health) {
 				check := diagnose.Fail("agent", "it does not answer, so its group counts as offline", pl.Doctor.FixUnreachable(site.Site))

@@ -138,37 +138,6 @@ func (u *Upgrader) makeFinal(build *upgrade.Installed) *treev1.Upgrade {
 	return reportOf(treev1.Upgrade_STATE_CURRENT, build, nil /* reason */)
 }
 
-const (
-	// doubtTime is how long the previous version gets to pass the check that a build has failed.
-	doubtTime = time.Minute
-	// maxTrials is the number of trials after which a build counts as failed, whatever the previous version shows.
-	maxTrials = 3
-)
-
-// resolveDoubt decides whether a failure counts against its build. It does if this version passes the same check soon
-// after its start. Otherwise the cause is elsewhere, and the trial is repeated. It returns nil when nothing is in doubt.
-func (u *Upgrader) resolveDoubt(ctx context.Context, failure *upgrade.Failure) *treev1.Upgrade {
-	if failure == nil || !failure.InDoubt {
-		return nil
-	}
-
-	inDoubt := &treev1.Upgrade{State: treev1.Upgrade_STATE_TRIAL, Digest: failure.Digest, Version: failure.Version}
-	isLate := time.Since(u.Machine.Started) >= doubtTime
-	if !isLate && !u.passes(ctx, failure.Check) {
-		return inDoubt
-	}
-
-	isStored := u.update(func(s *upgrade.State) {
-		hasTrialsLeft := s.Next == nil || s.Next.Trials < maxTrials
-		s.Failure.InDoubt = false
-		s.Failure.Cleared = isLate && hasTrialsLeft
-	})
-	if !isStored {
-		return inDoubt
-	}
-	return nil
-}
-
 // passedChecks returns the checks that the running version passes now.
 func (u *Upgrader) passedChecks(ctx context.Context) []upgrade.Check {
 	all := []upgrade.Check{upgrade.CheckGroup, upgrade.CheckParent, upgrade.CheckRegistry}

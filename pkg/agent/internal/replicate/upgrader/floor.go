@@ -141,6 +141,7 @@ func (u *Upgrader) switchInTurn(ctx context.Context, o order, build *upgrade.Ins
 			Installed: *build,
 			Phase:     upgrade.Trial,
 			Trials:    s.Next.Trials + 1,
+			Strikes:   s.Next.Strikes,
 			Rollout:   o.rollout,
 			Checks:    checks,
 			Level:     feature.Latest,
@@ -176,6 +177,7 @@ func (u *Upgrader) forgetAllBut(digest string, o order) {
 			s.Failure.Cleared = true
 			if s.Next != nil {
 				s.Next.Trials = 0
+				s.Next.Strikes = 0
 			}
 		})
 		u.checked = ""

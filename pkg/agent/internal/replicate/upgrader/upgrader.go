@@ -197,6 +197,7 @@ func whyOff(err error) *sentence.Sentence {
 
 // setReport completes a report with the facts about the machine, and publishes it.
 func (u *Upgrader) setReport(report *treev1.Upgrade) {
+	report.Platform = u.Machine.Platform
 	if u.Version != u.Machine.PackageVersion {
 		report.PackageVersion = u.Machine.PackageVersion
 	}
