@@ -1,6 +1,6 @@
 // Pack builds what users install: static programs for Linux, packages for Debian and Red Hat, a container image,
-// fanoutctl for other systems, and lists of their parts and checksums. `make package` runs it.
-// The same commit and the same Go give the same bytes.
+// a build for upgrades through the tree, fanoutctl for other systems, and lists of their parts and checksums.
+// `make package` runs it. The same commit and the same Go give the same bytes.
 package main
 
 import (
@@ -78,7 +78,7 @@ func pack(name, dir string, targets []string) error {
 		return fmt.Errorf("%s is not empty: choose another directory", dir)
 	}
 	for _, step := range []func() error{
-		r.build, r.completions, r.parts, func() error { return r.packages(sortable) }, r.image, r.checksums,
+		r.build, r.completions, r.parts, func() error { return r.packages(sortable) }, r.image, r.upgradeBuild, r.checksums,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -198,10 +198,14 @@ func (r release) packages(sortable string) error {
 	return nil
 }
 
-// checksums writes the checksums of all files, for "sha256sum --check".
+// checksums writes the checksums of all files, for "sha256sum --check". It leaves out the build for upgrades,
+// because signing changes that.
 func (r release) checksums() error {
 	var list strings.Builder
 	err := filepath.WalkDir(r.dir, func(path string, d fs.DirEntry, err error) error {
+		if path == r.upgradeDir() {
+			return fs.SkipDir
+		}
 		if err != nil || d.IsDir() {
 			return err
 		}
