@@ -29,7 +29,7 @@ func (a *app) textOf(doc document, caps screen.Caps) string {
 	style.Fold = caps.Terminal && !style.All && a.foldsHealthy
 
 	switch doc.(type) {
-	case view.NewToken, view.FirstSite, *mirror.Mirror:
+	case view.NewToken, view.FirstSite, *mirror.Mirror, signedBuild:
 		// People copy commands from these documents, so their lines must stay whole.
 		return doc.Text(style)
 	}

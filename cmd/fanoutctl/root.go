@@ -113,7 +113,7 @@ func (a *app) commands() []commandGroup {
 			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.restoreCommand(), a.catalogCommand(),
 			a.epochCommand(), a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.pullAccountCommand(), a.caCommand(),
 			a.trustCommand(), a.harborCommand(), a.seedCommand(), a.mirrorCommand(), a.nodeCommand(), a.clockCommand(),
-			a.budgetCommand(),
+			a.budgetCommand(), a.upgradeCommand(),
 		}},
 	}
 }
