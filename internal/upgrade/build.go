@@ -63,6 +63,9 @@ func open(signed Signed) (*Build, error) {
 	if err := signed.checkSize(); err != nil {
 		return nil, err
 	}
+	if signed.Envelope.PayloadType != statementType {
+		return nil, ErrNoBuild
+	}
 
 	b := &Build{Signed: signed}
 	payload, err := signed.Envelope.DecodeB64Payload()

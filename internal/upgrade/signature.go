@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/secure-systems-lab/go-securesystemslib/dsse"
+
+	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
 // Signatures are Ed25519 in DSSE envelopes. The type of an envelope is signed, too, so a signature of one kind of
@@ -49,8 +51,10 @@ func Endorse(key ed25519.PrivateKey, newKey ed25519.PublicKey) ([]byte, error) {
 
 // AddEndorsement adds a result of Endorse, unless the build has it already. It returns the endorsed key.
 func (s *Signed) AddEndorsement(document []byte) (ed25519.PublicKey, error) {
+	// PowerShell saves the output of a command as UTF-16.
 	var envelope dsse.Envelope
-	if err := json.Unmarshal(document, &envelope); err != nil {
+	err := json.Unmarshal(textfile.DecodeByMark(document), &envelope)
+	if err != nil || len(envelope.Signatures) > maxKeys {
 		return nil, errNoEndorsement
 	}
 	key, err := endorsedKey(envelope)
@@ -58,7 +62,9 @@ func (s *Signed) AddEndorsement(document []byte) (ed25519.PublicKey, error) {
 		return nil, err
 	}
 
-	isSame := func(other dsse.Envelope) bool { return slices.Equal(other.Signatures, envelope.Signatures) }
+	isSame := func(other dsse.Envelope) bool {
+		return other.Payload == envelope.Payload && slices.Equal(other.Signatures, envelope.Signatures)
+	}
 	if slices.ContainsFunc(s.Endorsements, isSame) {
 		return key, nil
 	}
