@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/app/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/app/install/pod"
 	"github.com/fanout-io/fanout/internal/app/install/service"
+	"github.com/fanout-io/fanout/internal/app/install/upgradekey"
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/auth/validity"
 	"github.com/fanout-io/fanout/internal/domain/serving"
@@ -53,6 +54,10 @@ type firstSite struct {
 	// pushPasswordFile is the file with the password with which the user pushes to the embedded registry. It is
 	// empty if no such password is created.
 	pushPasswordFile string
+
+	// upgradeKeyFile is the value of --upgrade-key, and upgradeKey has the keys in that file.
+	upgradeKeyFile string
+	upgradeKey     upgradekey.Request
 
 	// printOnly is set by --print: the command prints the configuration and writes nothing.
 	printOnly bool
@@ -113,6 +118,9 @@ the password of an administrator of Harbor, which is not stored. If it fails, ru
 All other sites join with "fanoutctl token create". An existing configuration is never overwritten. Move
 trust/root.key to a safe place; it is only needed to replace the signing key.
 
+With --upgrade-key, the site accepts upgrades that this key has signed. With --if-missing, an existing site
+gets the key, too, and keeps its other keys. See docs/upgrade.md#upgrade-through-the-tree.
+
 In a script, add --if-missing. The command then also succeeds if the site exists and matches the flags, and
 starts its service if needed. With -o json, "changed" says whether it did anything.
 
@@ -156,6 +164,7 @@ In a pod of the Helm chart, the chart's values describe the site: see docs/kuber
 	s.harbor.AddFlags(f)
 	f.StringSliceVar(&s.RegistryHosts, "registry-host", nil, registryHostHelp)
 	f.StringVar(&settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
+	f.StringVar(&s.upgradeKeyFile, "upgrade-key", "", upgradekey.FlagHelp)
 	f.BoolVar(&s.printOnly, "print", false, "write the configuration to standard output, and nothing else")
 	f.BoolVar(&s.noStart, "no-start", false, "do not start the service")
 	f.BoolVar(&s.noService, "no-service", false, "do not set up a service")
@@ -185,6 +194,9 @@ func defaultUser(env func(string) string) string {
 // createFirstSite gathers the settings of the first site of a fabric, writes its files, and starts its agent.
 // isFlagSet reports whether the user has set a flag.
 func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(flag string) bool) error {
+	if err := s.readUpgradeKey(); err != nil {
+		return err
+	}
 	if err := s.preparePaths(); err != nil {
 		return err
 	}
@@ -217,11 +229,18 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+
+	// The key comes first, because the same command can be repeated only until the site exists.
+	keyWasAdded, err := a.installUpgradeKey(s)
+	if err != nil {
+		return err
+	}
 	if err := a.writeFirstSite(ctx, s, text); err != nil {
 		return err
 	}
 	a.addContext(s)
 	doc := s.describe()
+	doc.UpgradeKeyAdded = keyWasAdded
 
 	// Connect to the new agent through the flags, because addContext may have failed.
 	a.flags.server = s.FabricAddress()
@@ -231,6 +250,22 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, isFlagSet func(
 		return err
 	}
 	return a.print(doc)
+}
+
+// readUpgradeKey reads the file of --upgrade-key. Unless --print is set, it checks that the keys can be installed.
+func (s *firstSite) readUpgradeKey() (err error) {
+	s.upgradeKey, err = upgradekey.Read(s.upgradeKeyFile)
+	if err != nil || s.printOnly {
+		return err
+	}
+	return s.upgradeKey.Check()
+}
+
+// installUpgradeKey installs the keys of --upgrade-key, and reports whether that has changed anything.
+func (a *app) installUpgradeKey(s *firstSite) (bool, error) {
+	note, err := s.upgradeKey.Install()
+	a.addNote(s, note)
+	return note != "", err
 }
 
 // gatherSettings validates the flags, and fills in the settings of s that they leave open. It asks the user for some

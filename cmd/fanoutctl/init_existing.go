@@ -14,8 +14,8 @@ import (
 
 // resumeFirstSite implements "init --if-missing" for a site that exists already. It returns an error if the
 // site does not match the flags. The first run may have ended early, so resumeFirstSite makes up for two steps:
-// it creates a missing account at Harbor, and starts a service that is not running. Only the step at Harbor
-// writes files.
+// it creates a missing account at Harbor, and starts a service that is not running. It also installs the keys
+// of --upgrade-key.
 func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.Site, isFlagSet func(flag string) bool) error {
 	if err := s.harbor.Check(s.Registry, isFlagSet); err != nil {
 		return err
@@ -24,6 +24,10 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		return err
 	}
 
+	keyWasAdded, err := a.installUpgradeKey(s)
+	if err != nil {
+		return err
+	}
 	harborChanges, err := a.resumeHarbor(ctx, s, site)
 	if err != nil {
 		return err
@@ -44,8 +48,9 @@ func (a *app) resumeFirstSite(ctx context.Context, s *firstSite, site *existing.
 		Clients:       serving.DescribeClients(site.Config),
 		Harbor:        harborChanges,
 		Existed:       true,
-		Changed:       harborChanges != nil,
+		Changed:       harborChanges != nil || keyWasAdded,
 	}
+	doc.UpgradeKeyAdded = keyWasAdded
 
 	if err := a.resumeService(ctx, s, site.Config.Fabric.Socket, &doc); err != nil {
 		return err

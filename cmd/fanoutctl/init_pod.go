@@ -65,6 +65,11 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, ownPod *pod.Pod,
 
 // checkPodFlags returns a usage error if the user has set a flag that has no use in a pod.
 func checkPodFlags(flags *pflag.FlagSet) error {
+	if flags.Changed("upgrade-key") {
+		return wrongUsage("--upgrade-key has no use in a pod, which never replaces its program",
+			`Leave it out, and upgrade the pod with "helm upgrade".`)
+	}
+
 	var unsupported []string
 	flags.Visit(func(f *pflag.Flag) {
 		isSupported := f.Name == "user" || f.Name == "trust-domain" || f.Name == "output"

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/app/install/existing"
 	"github.com/fanout-io/fanout/internal/app/install/harborsetup"
 	"github.com/fanout-io/fanout/internal/app/install/service"
+	"github.com/fanout-io/fanout/internal/app/install/upgradekey"
 	"github.com/fanout-io/fanout/internal/domain/serving"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
@@ -39,6 +40,9 @@ type joiner struct {
 	settingsFile string   // a file with further keys of the configuration
 	ifMissing    bool     // a site that has already joined needs no token, but must match the flags
 
+	upgradeKeyFile string
+	upgradeKey     upgradekey.Request // the keys in upgradeKeyFile
+
 	noStart bool // print how to start the agent, but do not start it
 	service bool // run the agent as a service of systemd
 
@@ -62,6 +66,9 @@ what the registry is, and which ports are free.
 
 With --harbor-setup, it also does the work of "fanoutctl harbor setup --write" before the agent starts. That needs
 the password of an administrator of Harbor, which is checked before the token is used, and is not stored.
+
+With --upgrade-key, the site accepts upgrades that this key has signed. A site that has joined before gets the
+key, too, and keeps its other keys. See docs/upgrade.md#upgrade-through-the-tree.
 
 Run the same command again to continue after an interruption. Existing files are never overwritten.
 
@@ -105,6 +112,7 @@ func (j *joiner) addFlags(cmd *cobra.Command) {
 	f.StringSliceVar(&site.RegistryHosts, "registry-host", nil, "name or IP address under which the embedded registry serves this network; the token must have it")
 
 	f.StringVar(&j.settingsFile, "settings", "", `file with further keys of the configuration, such as one of "fanoutctl harbor import-rules"`)
+	f.StringVar(&j.upgradeKeyFile, "upgrade-key", "", upgradekey.FlagHelp)
 	f.BoolVar(&j.noStart, "no-start", false, "do not run the agent, but print how to start it")
 	f.BoolVar(&j.service, "service", false, "run the agent as a service of systemd, instead of here")
 	f.StringVar(&j.logLevel, "log-level", "info", "log level: debug, info, warn or error")
@@ -154,6 +162,9 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 	if err := j.readFlags(cmd); err != nil {
 		return err
 	}
+	if err := j.readUpgradeKey(); err != nil {
+		return err
+	}
 
 	// systemd is nil if the agent can't be installed as a service.
 	systemd := service.Find(j.Site.Dir)
@@ -188,6 +199,9 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 		Existed:       hasJoined,
 		Changed:       !hasJoined,
 	}
+	if err := j.installUpgradeKey(&doc); err != nil {
+		return err
+	}
 	if err := j.setUpHarbor(cmd.Context(), systemd, &doc); err != nil {
 		return err
 	}
@@ -210,6 +224,28 @@ func (j *joiner) run(cmd *cobra.Command, addresses []string) error {
 	}
 	_, err = io.WriteString(cmd.OutOrStdout(), doc.Text(view.Style{}))
 	return err
+}
+
+// readUpgradeKey reads the file of --upgrade-key, and checks that its keys can be installed. It changes nothing.
+func (j *joiner) readUpgradeKey() (err error) {
+	j.upgradeKey, err = upgradekey.Read(j.upgradeKeyFile)
+	if err != nil {
+		return err
+	}
+	return j.upgradeKey.Check()
+}
+
+// installUpgradeKey installs the keys of --upgrade-key, and records in doc whether that has changed anything.
+func (j *joiner) installUpgradeKey(doc *view.JoinedSite) error {
+	note, err := j.upgradeKey.Install()
+	if err != nil {
+		return fmt.Errorf("the site has joined, but this failed: %w", err)
+	}
+	if note != "" {
+		j.Found(note)
+		doc.Changed = true
+	}
+	return nil
 }
 
 // runsInForeground reports whether this process becomes the agent after it has joined.

@@ -48,8 +48,11 @@ type FirstSite struct {
 	Service string `json:"service,omitempty"`
 	// Existed means that the site existed before the command ran.
 	Existed bool `json:"existed,omitempty"`
-	// Changed means that the command has created the site, set up its Harbor, or started its service.
+	// Changed means that the command has created the site, set up its Harbor, installed a key for upgrades,
+	// or started its service.
 	Changed bool `json:"changed"`
+	// UpgradeKeyAdded means that the command has installed a key for upgrades.
+	UpgradeKeyAdded bool `json:"upgradeKeyAdded,omitempty"`
 }
 
 // Text describes what was created, and lists the next steps.
@@ -88,6 +91,9 @@ func (d FirstSite) existedText() string {
 	text := "Site " + d.Site + " of " + d.Group + " exists already. "
 	if d.Harbor != nil {
 		return d.Harbor.Summary() + text + "It now has its account at Harbor.\n"
+	}
+	if d.UpgradeKeyAdded {
+		return text + "It now has the key for upgrades.\n"
 	}
 	if d.Changed {
 		return text + "Its service fanoutd was started.\n"

@@ -160,8 +160,8 @@ type JoinedSite struct {
 	Start string `json:"start,omitempty"`
 	// Existed means that the site had already joined before this command ran.
 	Existed bool `json:"existed,omitempty"`
-	// Changed means that the command has changed something: the site has joined, its Harbor was set up, or its
-	// service was installed or started.
+	// Changed means that the command has changed something: the site has joined, its Harbor was set up, it got a
+	// key for upgrades, or its service was installed or started.
 	Changed bool `json:"changed"`
 }
 
