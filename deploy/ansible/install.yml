@@ -6,6 +6,7 @@
   vars_files: [vars/main.yml, vars/keys.yml]
   tasks:
     - ansible.builtin.import_tasks: tasks/groups.yml
+    - ansible.builtin.import_tasks: tasks/read-key.yml
     - ansible.builtin.import_tasks: tasks/keepalive.yml
     - ansible.builtin.import_tasks: tasks/facts.yml
 
@@ -63,6 +64,8 @@
         mode: "0600"
       when: fanout_registry_password is defined
       no_log: true
+
+    - ansible.builtin.import_tasks: tasks/copy-key.yml
 
     - name: Sort the machines
       ansible.builtin.group_by:

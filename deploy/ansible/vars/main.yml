@@ -7,6 +7,7 @@ config: /etc/fanout/fanoutd.yaml
 settings_file: /etc/fanout/ansible-settings.yaml
 password_file: /etc/fanout/registry-password
 cache: /var/cache/fanout
+upgrade_key_file: "{{ cache }}/upgrade-key.pub"
 data_dir: "{{ fanout_data_dir | default('/var/lib/fanoutd') }}"
 wait_seconds: "{{ fanout_wait_seconds | default(600) }}"
 wait_retries: "{{ wait_seconds | int // 2 }}"
@@ -27,6 +28,7 @@ site_options:
   --registry-username: "{{ fanout_registry_username | default('') }}"
   --registry-password-file: "{{ password_file if fanout_registry_password is defined else '' }}"
   --settings: "{{ settings_file if fanout_settings is defined else '' }}"
+  --upgrade-key: "{{ upgrade_key_file if fanout_upgrade_key is defined else '' }}"
 site_flags: >-
   {% for flag, value in site_options.items() if value %}{{ flag }} {{ value | quote }} {% endfor %}
   --if-missing --no-start --output json

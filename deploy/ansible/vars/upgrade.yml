@@ -7,6 +7,10 @@ same_version: "{{ installed.stdout == offered.stdout }}"
 offered_build: "{{ builds.results[1].stdout }}"
 has_package: "{{ same_version and builds.results[0].stdout == offered_build }}"
 
+# These are the versions of a site's running agent, and of the program in its package.
+running: "{{ (versions.results[1].stdout | from_json).server.version | default('unknown') }}"
+packaged: "{{ versions.results[2].stdout.split() | last }}"
+
 # Failures are rescued, so only unreachable sites leave the play.
 unreachable_sites: "{{ ansible_play_hosts_all | difference(ansible_play_hosts) }}"
 upgraded_sites: "{{ groups.fanout_upgraded | default([]) }}"

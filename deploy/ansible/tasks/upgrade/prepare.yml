@@ -1,5 +1,7 @@
+- ansible.builtin.import_tasks: ../read-key.yml
 - ansible.builtin.import_tasks: ../facts.yml
 - ansible.builtin.import_tasks: ../copy.yml
+- ansible.builtin.import_tasks: ../copy-key.yml
 
 - name: Check the limit of the feature level
   ansible.builtin.assert:
@@ -45,6 +47,19 @@
     {{ cache }}/fanoutd --config {{ config }} --check
   when: not has_package
   changed_when: false
+
+# The new program does this, because the installed one may not know the flag.
+- name: Install the key for upgrades
+  ansible.builtin.shell: |
+    set -e
+    trap 'rm -f {{ cache }}/fanoutd' EXIT
+    {{ package.extract_agent }} >{{ cache }}/fanoutd
+    chmod +x {{ cache }}/fanoutd
+    {{ cache }}/fanoutd join --site {{ inventory_hostname | quote }} --group {{ fanout_group | quote }} \
+      --upgrade-key {{ upgrade_key_file }} --if-missing --no-start --output json
+  when: fanout_upgrade_key is defined
+  register: key_installation
+  changed_when: key_installation.rc == 0 and (key_installation.stdout | from_json).changed
 
 - name: Ask whether the agent is ready before its upgrade
   ansible.builtin.command: fanoutd --config {{ config }} --ready

@@ -16,16 +16,21 @@
       To go back, follow docs/upgrade.md.
   when: versions.results[0].stdout != offered.stdout
 
+# The package starts a newer build instead of its own agent, if one has come through the tree.
+- name: Look for the running version among the builds from the tree
+  ansible.builtin.command: grep -qsF {{ running | to_json | quote }} {{ data_dir | quote }}/versions/state.json
+  when: running != packaged
+  register: tree_builds
+  changed_when: false
+  failed_when: false
+
 - name: Check that the new agent runs
-  vars:
-    running: "{{ (versions.results[1].stdout | from_json).server.version | default('unknown') }}"
-    packaged: "{{ versions.results[2].stdout.split() | last }}"
   ansible.builtin.fail:
     msg: >-
       The running agent's version is {{ running }}, and not {{ packaged }}.
       Remove /usr/local/bin/fanoutd if it exists, and run "systemctl reload fanoutd && systemctl restart fanoutd".
       The reload checks the configuration. {{ installation.stderr | default('') }}
-  when: running != packaged
+  when: running != packaged and tree_builds.rc != 0
 
 # The versions are also equal if an earlier build of this version still runs.
 - name: Check that the service runs the installed build
@@ -37,6 +42,7 @@
         "and run: systemctl reload fanoutd && systemctl restart fanoutd" >&2
       exit 1
     fi
+  when: running == packaged
   changed_when: false
 
 - name: Count the site as upgraded
