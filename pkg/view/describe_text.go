@@ -335,7 +335,7 @@ func (d Describe) writeSite(out *detailsWriter) {
 		out.writeLine("Raft", x.RaftAddress)
 	}
 	out.writeLine("Incarnation", d.Incarnation)
-	out.writeLine("Version", member.Version)
+	out.writeLine("Version", member.versionText())
 
 	out.writeLine("Last contact", ago(d.AsOf, member.LastContact))
 	// Stale means that the site is not reporting, so its values are those of its last report.

@@ -50,6 +50,8 @@ type Status struct {
 	// hasRollouts means that the rollouts are known. This can also be true for a region, if headquarters was
 	// asked.
 	hasRollouts bool
+	// versionsLine counts the sites of each version. It is empty if all run the same version from their packages.
+	versionsLine string
 }
 
 // statusItem is an entry in a list of a Status: a fact about some sites, groups or refs, with the command to
@@ -97,6 +99,7 @@ func StatusOf(tree Tree, rollouts Rollouts, conflicts Conflicts, deletions Delet
 		Decisions:     []statusItem{},
 		Unhealthy:     []statusItem{},
 		Rollouts:      []statusItem{},
+		versionsLine:  tree.agentVersionsText(),
 	}
 
 	// Parents come before their children, so a group is at the top unless it is within a top group found earlier.
@@ -390,6 +393,7 @@ func (d Status) Text(s Style) string {
 		b.WriteString(" Nothing waits for a person.")
 	}
 	b.WriteString("\n")
+	b.WriteString(d.versionsLine)
 
 	if !d.WholeFabric && !d.hasRollouts {
 		b.WriteString("Rollouts and conflicts are left out: " + d.whyRolloutsAreMissing() + ".\n")

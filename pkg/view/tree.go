@@ -39,6 +39,7 @@ func (p Picture) Text(s Style) string {
 	return p.table(s) +
 		p.todos().text(s, maxTodos) + "\n" +
 		p.Summary() + "\n" +
+		p.agentVersionsText() +
 		unpublishedSummary(s, p.Unpublished, p.UnpublishedTotal) +
 		p.existingImagesText() +
 		p.openRegistriesText(s) +
@@ -431,7 +432,7 @@ func (p Picture) statusCells(m Member) []cell {
 	}
 	if p.Wide {
 		certificate := untilText(p.AsOf, m.CertificateExpires)
-		row = append(row, plain(m.Registry), plain(disksText(m)), plain(certificate), plain(m.Version))
+		row = append(row, plain(m.Registry), plain(disksText(m)), plain(certificate), plain(m.versionText()))
 	}
 
 	remarks := m.remarks(p.AsOf)

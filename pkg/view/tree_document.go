@@ -214,6 +214,9 @@ type Member struct {
 	// Stale means that the site is not reporting. Numbers such as BytesLeft and Pending then date from
 	// LastContact, so 0 does not mean that the site lacks nothing.
 	Stale bool `json:"stale,omitempty"`
+	// PackageVersion is the version of the installed package. It is empty unless it differs from Version, as it
+	// does after an upgrade through the tree.
+	PackageVersion string `json:"packageVersion,omitempty"`
 }
 
 // OtherCause is a condition in Member.OtherCauses or Group.Causes. Its Cause is always the exact cause, and
@@ -334,6 +337,7 @@ func treeMemberOf(m *adminv1.TreeMember) Member {
 		State:                 m.GetState(),
 		Reason:                m.GetReason(),
 		Version:               m.GetVersion(),
+		PackageVersion:        m.GetPackageVersion(),
 		Registry:              m.GetRegistry(),
 		RegistryType:          m.GetRegistryType(),
 		Revision:              m.GetRevision(),

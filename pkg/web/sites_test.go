@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/pkg/web"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -125,5 +126,18 @@ func TestRepositories_CutOff(t *testing.T) {
 		requireTexts(t, strings.Join(got, "|"), map[string]bool{
 			heading: true, "a/db|": true, "|@sha256:3f3f3f3f3f3f|": true, "older tags": more,
 		})
+	}
+}
+
+func TestSites_PackageVersion(t *testing.T) {
+	t.Parallel()
+	got := newScript(t).call(`(site) => ["en", "zh"].flatMap((language) => {
+		require("words.js").speak(language);
+		const { agentVersion } = require("fabric.js");
+		return [agentVersion(site), agentVersion({ version: site.version })];
+	})`, view.Member{Version: "0.9.0", PackageVersion: "0.8.0"})
+
+	if want := "0.9.0 (package 0.8.0), 0.9.0, 0.9.0（安装包 0.8.0）, 0.9.0"; strings.Join(got, ", ") != want {
+		t.Errorf("got %q, want %s", got, want)
 	}
 }

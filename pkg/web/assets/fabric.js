@@ -17,8 +17,11 @@ export const labelsOf = (g) => Object.entries(g.labels).map(([key, value]) => ke
 export const sitesOf = (groups) => groups.flatMap((g) => g.members.map((m) =>
   ({ ...m, group: g.group, labels: labelsOf(g), root: g.root === m.site, carrier: g.carrier === m.site })));
 
+// agentVersion returns the version that a site runs, followed by that of its package if they differ.
+export const agentVersion = (m) => (m.packageVersion ? t("site.version.package", m.version, m.packageVersion) : m.version);
+
 // keywordsOf returns what the search finds a group by, besides the names.
-export const keywordsOf = (g) => [...labelsOf(g), ...g.members.map((m) => m.version)];
+export const keywordsOf = (g) => [...labelsOf(g), ...g.members.map(agentVersion)];
 
 // bytesLeft says in a table how much a site still has to fetch.
 export function bytesLeft(m) {

@@ -2,7 +2,7 @@
 
 import { addressOf, readQuery } from "./address.js";
 import { h, stateWord, swap } from "./dom.js";
-import { bytesLeft, groupsOf, sitesOf } from "./fabric.js";
+import { agentVersion, bytesLeft, groupsOf, sitesOf } from "./fabric.js";
 import { focusOnSlash } from "./finder.js";
 import { count, groupName, timeOfDay } from "./format.js";
 import { groupLink, link, loading } from "./parts.js";
@@ -265,7 +265,7 @@ function tableBody(filter, changeFilter) {
 
     const isInContact = isFeedCurrent && !site.stale;
     const texts = [
-      site.version || "–",
+      agentVersion(site) || "–",
       site.lag > 0 ? t("lag.revisions", count(site.lag)) : "–",
       bytesLeft(site),
       isInContact ? t("just-now") : timeOfDay(site.lastContact) || stateName("unknown"),

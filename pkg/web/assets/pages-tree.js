@@ -4,7 +4,7 @@ import { h, stateWord, swap, glyph } from "./dom.js";
 import { action } from "./actions.js";
 import { addressOf } from "./address.js";
 import { Diagram } from "./diagram.js";
-import { acceptedAt, away, bytesLeft, cards, counts, groupsOf, inShadow, labelsOf, remaining, sitesOf } from "./fabric.js";
+import { acceptedAt, agentVersion, away, bytesLeft, cards, counts, groupsOf, inShadow, labelsOf, remaining, sitesOf } from "./fabric.js";
 import { alarm, severity } from "./states.js";
 import { ago, bytes, count, fullName, groupName, nameOf, parentOf, short, span, stamp, timeOfDay } from "./format.js";
 import { t, stateName } from "./words.js";
@@ -150,7 +150,7 @@ function currentReport(live, feed, m) {
 function lastReport(live, feed, m) {
   const group = [t("group"), groupLink(m.group)];
   const hasReported = m.lastContact || m.revision > 0;
-  if (!hasReported) return [h("p", { class: "callout" }, t("silent.never")), facts([group, [t("site.version"), m.version]])];
+  if (!hasReported) return [h("p", { class: "callout" }, t("silent.never")), facts([group, [t("site.version"), agentVersion(m)]])];
   const when = m.lastContact ? t("silent.when", stamp(m.lastContact), ago(m.lastContact, live.now())) : t("silent.undated");
   return [
     h("p", { class: "callout" }, h("b", {}, when), " ", t("silent.unknown"), " ", m.lag > 0 ? t("silent.lag", count(m.lag)) : null),
@@ -163,7 +163,7 @@ function lastReport(live, feed, m) {
 const reportedFacts = (m) => [
   [t("site.revision"), count(m.revision)],
   [t("site.registry"), m.registryType === "none" ? t("site.noregistry") : [m.registry, " ", h("span", { class: "quiet" }, m.registryType)]],
-  [t("site.version"), m.version],
+  [t("site.version"), agentVersion(m)],
   [t("group.labels"), labelLinks(m.labels)],
   [t("site.disk"), diskSpace(m.disk)],
   [t("site.registrydisk"), diskSpace(m.registryDisk)],

@@ -10,6 +10,7 @@ import { stateName } from "./words.js";
  * @property {string} group
  * @property {string} state
  * @property {string} version
+ * @property {string} [packageVersion] It is absent if the site runs the version of its package.
  * @property {string[]} labels Each label has the form key=value.
  * @property {boolean} [stale]
  * @property {number} lag
@@ -56,7 +57,7 @@ function hasChosenValues(site, facet, chosen) {
  * @param {Filter} filter
  */
 export function matches(site, filter) {
-  const fields = [site.site, fullName(site.group), stateName(site.state), site.version, ...site.labels];
+  const fields = [site.site, fullName(site.group), stateName(site.state), site.version, site.packageVersion, ...site.labels];
   const text = fields.join(" ").toLowerCase();
   const words = filter.q.toLowerCase().split(/\s+/);
   const hasAllWords = words.every((word) => text.includes(word));

@@ -276,6 +276,7 @@ func (o *Overview) treeMember(report *treev1.SiteHealth, head uint64) *adminv1.T
 		Pending:            OpenRefs(report),
 		LastContact:        report.GetLastContact(),
 		Version:            report.GetVersion(),
+		PackageVersion:     report.GetUpgrade().GetPackageVersion(),
 		Disk:               report.GetDisk(),
 		RegistryDisk:       report.GetRegistryDisk(),
 		CertificateExpires: report.GetCertificateExpires(),
