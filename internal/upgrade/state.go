@@ -107,6 +107,8 @@ type Failure struct {
 
 	// Check is what the build could not do. It is empty if the machine's surroundings can't be the cause.
 	Check Check `json:"check,omitempty"`
+	// HasWorked means that the build has passed Check earlier in its trial.
+	HasWorked bool `json:"hasWorked,omitempty"`
 	// InDoubt means that the previous version must first show that it passes Check.
 	InDoubt bool `json:"inDoubt,omitempty"`
 	// Cleared means that the build may be tried again.

@@ -221,6 +221,24 @@ func testSelfUpgradeRetry(t *testing.T) {
 	f.requireStarts("1.1.0", "sz-a", "sz-a", "hq-a")
 }
 
+// TestSelfUpgrade_RetryAfterFullDisk: a retry makes the site look again at once, and no earlier refusal fails the group.
+func TestSelfUpgrade_RetryAfterFullDisk(t *testing.T) { inWorld(t, testSelfUpgradeRetryAfterFullDisk) }
+
+func testSelfUpgradeRetryAfterFullDisk(t *testing.T) {
+	d := &smallDisk{size: smallDiskSize}
+	f := startFleet(t, []spec{{name: "hq-a", group: "hq"}, {name: "sz-a", group: "hq/sz", edit: d.mount}})
+	used, _ := d.measure()
+	d.resize(used + programSize)
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	must(t, checkContains(f.waitRollout(p, catalog.RolloutPaused).GetReason(), "sz-a", "lacks room"))
+
+	d.resize(smallDiskSize)
+	_, err := f.hq.admin.SteerRollout(t.Context(), &adminv1.SteerRolloutRequest{Id: p.id, Verb: catalog.SteerRetry, Group: "hq/sz"})
+	must(t, err)
+	p.steer(catalog.SteerResume)
+	f.waitRollout(p, catalog.RolloutSucceeded)
+}
+
 // TestSelfUpgrade_Outage: a link that breaks during a trial is not the version's fault, and the wave does not skip the city.
 func TestSelfUpgrade_Outage(t *testing.T) { inWorld(t, testSelfUpgradeOutage) }
 
@@ -239,6 +257,30 @@ func testSelfUpgradeOutage(t *testing.T) {
 	link.Heal()
 	f.waitRollout(p, catalog.RolloutSucceeded)
 	f.requireStarts("1.1.0", "sz-a", "sz-a", "hq-a")
+}
+
+// TestSelfUpgrade_OutagesEndWithTheirTrials: a version that has connected is not blamed for outages that happen to end
+// when the previous version starts.
+func TestSelfUpgrade_OutagesEndWithTheirTrials(t *testing.T) {
+	inWorld(t, testSelfUpgradeOutagesEndWithTrials)
+}
+
+func testSelfUpgradeOutagesEndWithTrials(t *testing.T) {
+	f := startFleet(t, hqAndCity())
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	city := f.machines["sz-a"]
+	link := f.hq.linkTo(f.sites["sz-a"])
+
+	for range 2 {
+		city.waitPhase(upgrade.Trial)
+		time.Sleep(upgrade.TrialTime / 4)
+		link.Silence()
+		city.waitPhase(upgrade.Staged)
+		link.Heal()
+	}
+
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	f.requireStarts("1.1.0", "sz-a", "sz-a", "sz-a", "hq-a")
 }
 
 func TestSelfUpgrade_SilentCityFailsItsWave(t *testing.T) { inWorld(t, testSelfUpgradeSilentCity) }
@@ -318,7 +360,7 @@ func testSelfUpgradeRefusals(t *testing.T) {
 	preview.DryRun = true
 	resp, err := f.hq.admin.StartRollout(t.Context(), preview)
 	must(t, err)
-	must(t, checkContains(strings.Join(resp.GetWarnings(), "\n"), "hn-a will not be upgraded: it takes no upgrades", "none of its keys"))
+	must(t, checkContains(strings.Join(resp.GetWarnings(), "\n"), "hn-a will not be upgraded: it takes no upgrades", "no installed key"))
 
 	p := f.promote("1.0.3", waves...)
 	must(t, checkContains(f.waitRollout(p, catalog.RolloutPaused).GetReason(), "which is not in "+upgrade.KeysFile))

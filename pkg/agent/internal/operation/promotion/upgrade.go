@@ -188,7 +188,7 @@ func (pl *Planner) whyNotUpgraded(site *treev1.SiteHealth, build *upgrade.Build)
 		keys = append(keys, upgrade.KeyID(id))
 	}
 	if !build.Names(keys) {
-		return true, "none of its keys has signed the build, so its group will fail"
+		return true, "no installed key has signed the build, so the group will fail"
 	}
 	return true, ""
 }

@@ -44,7 +44,7 @@ func (u *Upgrader) stepAsCandidate(ctx context.Context, o order, candidate *upgr
 		return u.makeFinal(build)
 	}
 	if u.failsToAttach(ctx) {
-		return u.takeBack(build, upgrade.CheckParent)
+		return u.takeBack(build, upgrade.CheckParent, false /* hasWorked */)
 	}
 
 	// If headquarters has lost the candidate's rollout, it may promote another build. The machine has no room for
@@ -66,7 +66,7 @@ func (u *Upgrader) runTrial(ctx context.Context, candidate *upgrade.Candidate) *
 	isOverdue := time.Since(u.Machine.Started) >= upgrade.TrialLimit
 	switch {
 	case failed != "" && isOverdue:
-		return u.takeBack(build, failed)
+		return u.takeBack(build, failed, !u.trial.worksSince.IsZero())
 	case failed != "":
 		return reportOf(treev1.Upgrade_STATE_TRIAL, build,
 			sentence.New("upgrade-trial-waits", "it is in its trial, and %s", upgrade.DescribeCheck(failed)))
@@ -100,9 +100,9 @@ func (u *Upgrader) failsToAttach(ctx context.Context) bool {
 	return time.Since(u.trial.detachedSince) >= upgrade.TrialLimit
 }
 
-// takeBack ends a candidate that has failed a check.
-func (u *Upgrader) takeBack(build *upgrade.Installed, check upgrade.Check) *treev1.Upgrade {
-	failure := upgrade.Failure{At: u.Env.Now(), Fault: upgrade.FailedCheck, Check: check}
+// takeBack ends a candidate that has failed a check. hasWorked is true if it has passed that check before.
+func (u *Upgrader) takeBack(build *upgrade.Installed, check upgrade.Check, hasWorked bool) *treev1.Upgrade {
+	failure := upgrade.Failure{At: u.Env.Now(), Fault: upgrade.FailedCheck, Check: check, HasWorked: hasWorked}
 	u.Logger.Error("this version has failed a check, and is taken back", "version", build.Version, "check", check)
 	u.leave(func(s *upgrade.State) { s.TakeBack(failure) })
 	return reportOf(treev1.Upgrade_STATE_TRIAL, build, nil /* reason */)

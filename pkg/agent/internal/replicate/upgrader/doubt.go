@@ -33,7 +33,8 @@ func (u *Upgrader) resolveDoubt(ctx context.Context, failure *upgrade.Failure) *
 		if s.Next == nil {
 			return
 		}
-		if isInTime {
+		// A build that has worked until an outage is not to blame for when that ends.
+		if isInTime && !failure.HasWorked {
 			s.Next.Strikes++
 		}
 		s.Failure.Cleared = s.Next.Strikes < maxStrikes(failure.Check) && s.Next.Trials < maxTrials

@@ -21,11 +21,10 @@ const (
 
 // refusal is a step that has failed for a reason that may pass, such as a full disk.
 type refusal struct {
-	digest string
-	// wasAssigned is true if the group had the release. A retry takes that away, and so ends the refusal.
-	wasAssigned bool
-	at          time.Time
-	reason      *sentence.Sentence
+	// revision is that of the record. A retry raises it, and so ends the pause.
+	revision uint64
+	at       time.Time
+	reason   *sentence.Sentence
 }
 
 // stepAsFloor stages the next build, and switches to it when that is allowed.
@@ -60,16 +59,14 @@ func (u *Upgrader) stepAsFloor(ctx context.Context, o order) *treev1.Upgrade {
 		return set(treev1.Upgrade_STATE_TAKEN_BACK, upgrade.Describe(failure))
 	}
 
-	isAssigned := build.digest == o.assigned
-	last := u.refusal
-	if last.digest == build.digest && last.wasAssigned == isAssigned && time.Since(last.at) < refusalPause {
+	if last := u.refusal; last.revision == o.revision && time.Since(last.at) < refusalPause {
 		return set(treev1.Upgrade_STATE_REFUSED, last.reason)
 	}
 
 	installed := &upgrade.Installed{Digest: build.digest, Version: build.Version, Program: program, Signed: build.Signed}
 	report = u.advance(ctx, o, installed)
 	if report.GetState() == treev1.Upgrade_STATE_REFUSED {
-		u.refusal = refusal{digest: build.digest, wasAssigned: isAssigned, at: time.Now(), reason: report.GetReason()}
+		u.refusal = refusal{revision: o.revision, at: time.Now(), reason: report.GetReason()}
 	}
 	return report
 }
