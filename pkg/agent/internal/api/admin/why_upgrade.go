@@ -26,8 +26,11 @@ func (s *StatusHandlers) whyUpgrade(
 	ctx context.Context, ref catalog.Ref, view tree.HealthView, site *treev1.SiteHealth, actor string,
 ) *adminv1.WhyResponse {
 	resp, err := s.askForFailure(ctx, ref, view, site, actor)
-	if err != nil {
+	switch {
+	case err != nil:
 		resp = &adminv1.WhyResponse{Notes: []string{"this is its last report, since it can't be asked: " + wording.Of(err)}}
+	case site.GetUpgrade().GetState() == treev1.Upgrade_STATE_TAKEN_BACK:
+		resp.Notes = nil // The answer itself describes this failure.
 	}
 	if s.Tunnel {
 		return resp
