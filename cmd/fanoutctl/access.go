@@ -122,6 +122,7 @@ var commandMethods = map[string]string{
 	"rollout retry":           "SteerRollout",
 	"rollout abort":           "SteerRollout",
 	"rollout rollback":        "SteerRollout",
+	"rollout finalize":        "SteerRollout",
 	"conflicts settle":        "SettleConflict",
 	"deletions allow":         "AllowDeletions",
 	"deletions restore":       "RestoreDeletions",

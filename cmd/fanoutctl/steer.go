@@ -12,7 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/upgrade"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -134,7 +134,7 @@ with 3. Even without --wait, the exit code is 3 if groups had the image before t
 		short:        "Make an upgrade of fanout final",
 		confirmation: "Make the upgrade of rollout %s final? No site can go back to its previous version afterwards.",
 		appliesTo: func(r *catalogv1.Rollout) bool {
-			return upgrade.IsRollout(r) && r.GetPhase() == catalog.RolloutSucceeded && !r.GetSettled()
+			return upgraderef.InRollout(r) && r.GetPhase() == catalog.RolloutSucceeded && !r.GetSettled()
 		},
 		long: `Make an upgrade through the tree final, which otherwise happens seven days after its rollout has
 succeeded. The groups then raise their feature level, and the next upgrade can begin. The rollout

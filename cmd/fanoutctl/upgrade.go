@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/advice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/upgrade"
@@ -96,7 +97,7 @@ func (a *app) signBuild(dir, keyFile string, endorsementFiles []string) error {
 		Key:           upgrade.IDOf(key.Public().(ed25519.PublicKey)).String(),
 		Signatures:    len(build.Envelope.Signatures),
 		Endorsements:  len(build.Endorsements),
-		Ref:           upgrade.Repository + ":" + build.Version,
+		Ref:           upgraderef.Repository + ":" + build.Version,
 	})
 }
 

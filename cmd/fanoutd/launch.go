@@ -31,6 +31,8 @@ func launchAgent(ctx context.Context, stderr io.Writer, file configFile, level s
 
 	agentCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	machine.ConfigFile = string(file)
+	machine.LookupEnv = os.LookupEnv
 	machine.Restart = func() { stop(errSwitchesVersion) }
 	surroundings := env.Real()
 	surroundings.Launcher = machine

@@ -22,6 +22,10 @@ type Machine struct {
 	// Blocked is why the launcher could not start the final version. It is usually nil.
 	Blocked *BlockedError
 
+	// ConfigFile is the path of the site's configuration, and LookupEnv finds the variables in that.
+	ConfigFile string
+	LookupEnv  func(name string) (string, bool)
+
 	// Keys reads the installed keys. It returns ErrNoKey if there is no file of keys.
 	Keys func() (Keys, error)
 	// Check runs a program only to confirm its version, and to check the site's configuration.

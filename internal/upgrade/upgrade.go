@@ -12,17 +12,6 @@ import (
 	"github.com/Masterminds/semver/v3"
 )
 
-const (
-	// Repository has the builds of fanout. Below headquarters, agents keep them on their own disks, and put
-	// nothing of it into their registries.
-	Repository = "fanout/upgrade"
-	// Tag is the tag in Repository whose record says which build each group runs. Only rollouts change it.
-	Tag = "live"
-
-	// FinalAfter is the time from the success of its rollout until an upgrade is final.
-	FinalAfter = 7 * 24 * time.Hour
-)
-
 // These values are variables only so that the builds of tests can change them.
 var (
 	// KeysFile has the public keys with which a machine's owner allows upgrades. It is not in /etc/fanout, because

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -144,6 +145,8 @@ func (m *machine) launchOnce(ctx context.Context, e env.Env) error {
 		PackageVersion: m.packageVersion,
 		PackagePath:    filepath.Join(m.dir, "fanoutd"),
 		Started:        time.Now(),
+		ConfigFile:     m.String(),
+		LookupEnv:      os.LookupEnv,
 		Keys:           m.installedKeys,
 		Check:          func(context.Context, string, string) error { return nil },
 		Restart:        restart,
@@ -275,13 +278,13 @@ func (f *fleet) pushBuild(version string, keys ...ed25519.PrivateKey) {
 	content, statement, err := build.Manifest()
 	must(f.t, err)
 	manifest := registry.Manifest{Digest: upgrade.ProgramOf(content).Digest, MediaType: upgrade.ManifestType, Content: content}
-	f.hq.push(upgrade.Repository+":"+version, registrytest.Image{Manifest: manifest, Blobs: [][]byte{statement, program, other}})
+	f.hq.push(upgraderef.Repository+":"+version, registrytest.Image{Manifest: manifest, Blobs: [][]byte{statement, program, other}})
 }
 
 // upgradeRequest returns the request to promote a version. Each wave is a line of YAML.
 func upgradeRequest(version string, waves ...string) *adminv1.StartRolloutRequest {
 	plan := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: agents}\nspec:\n  waves:\n  - " + strings.Join(waves, "\n  - ") + "\n"
-	return &adminv1.StartRolloutRequest{Refs: []string{upgrade.Repository + ":" + version}, Plan: []byte(plan), PlanName: "plan.yaml"}
+	return &adminv1.StartRolloutRequest{Refs: []string{upgraderef.Repository + ":" + version}, Plan: []byte(plan), PlanName: "plan.yaml"}
 }
 
 // wavesOf returns a wave for each group, and a last one for headquarters.
@@ -365,7 +368,7 @@ func (f *fleet) waitVersion(version string, sites ...string) {
 func (f *fleet) waitWhy(site string, words ...string) {
 	f.t.Helper()
 	f.waitSlowly("why explains "+site, func() error {
-		resp, err := f.hq.admin.Why(f.t.Context(), &adminv1.WhyRequest{Ref: upgrade.Repository + ":" + upgrade.Tag, Site: site})
+		resp, err := f.hq.admin.Why(f.t.Context(), &adminv1.WhyRequest{Ref: upgraderef.Repository + ":" + upgraderef.Tag, Site: site})
 		if err != nil {
 			return err
 		}

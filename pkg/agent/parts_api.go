@@ -126,17 +126,21 @@ func (a *Agent) newAdminServer(
 			Promotions: planner,
 			Content:    a.content,
 		},
-		SiteHandlers: sites,
-		StatusHandlers: &admin.StatusHandlers{
-			LastFailure: a.upgrader.LastFailure,
-			Base:        base,
-			Desired:     a.desired,
-			Content:     a.content,
-			Fetcher:     a.sites.Fetcher,
-			Diagnosis:   a.diagnosis,
-			Groups:      groups,
-			Explainer:   a.explainer,
-		},
+		SiteHandlers:   sites,
+		StatusHandlers: a.newStatusHandlers(base, groups),
+	}
+}
+
+func (a *Agent) newStatusHandlers(base *admin.Base, groups *admin.GroupHandlers) *admin.StatusHandlers {
+	return &admin.StatusHandlers{
+		Base:        base,
+		Desired:     a.desired,
+		Content:     a.content,
+		Fetcher:     a.sites.Fetcher,
+		Diagnosis:   a.diagnosis,
+		Groups:      groups,
+		Explainer:   a.explainer,
+		LastFailure: a.upgrader.LastFailure,
 	}
 }
 

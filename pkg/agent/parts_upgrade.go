@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -17,25 +16,19 @@ func (a *Agent) buildUpgrader(content *source.Server) {
 		return
 	}
 
-	configFile := ""
-	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {
-		configFile = file.String()
-	}
-
 	a.content.Programs = &upgrade.Programs{Machine: a.env.Launcher, Dir: a.versions}
 	a.upgrader = upgrader.New(upgrader.Deps{
-		Config:     a.Config,
-		Env:        a.env,
-		Machine:    a.env.Launcher,
-		Dir:        a.versions,
-		Version:    a.Version,
-		ConfigFile: configFile,
-		Node:       a.member,
-		Content:    content,
-		Room:       a.space.DataRoom,
-		Identify:   a.identify,
-		Changed:    a.reportDue,
-		Logger:     a.Logger,
+		Config:   a.Config,
+		Env:      a.env,
+		Machine:  a.env.Launcher,
+		Dir:      a.versions,
+		Version:  a.Version,
+		Node:     a.member,
+		Content:  content,
+		Room:     a.space.DataRoom,
+		Identify: a.identify,
+		Changed:  a.reportDue,
+		Logger:   a.Logger,
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/internal/app/install/backup"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -109,7 +110,7 @@ func testSelfUpgrade(t *testing.T) {
 	f.waitRollout(p, catalog.RolloutSucceeded)
 	f.waitVersion("1.1.0", all...)
 	f.sites["sz-a"].waitServes("app/web:1", digest)
-	must(t, f.sites["gd-a"].checkGone(upgrade.Repository+":1.1.0"))
+	must(t, f.sites["gd-a"].checkGone(upgraderef.Repository+":1.1.0"))
 
 	order := f.startsOf("1.1.0")
 	if len(order) != len(all) || order[0] != "sz-a" || order[3] != leader || order[4] != "hq-a" {
@@ -346,7 +347,7 @@ func testSelfUpgradeRefusals(t *testing.T) {
 	f.requirePromoteRefused("1.0.1", waves, "not signed")
 	f.pushBuild("0.9.0", f.key)
 	f.requirePromoteRefused("0.9.0", waves, "older than the version of each site")
-	f.hq.push(upgrade.Repository+":1.0.2", image(1<<10, 1))
+	f.hq.push(upgraderef.Repository+":1.0.2", image(1<<10, 1))
 	f.requirePromoteRefused("1.0.2", waves, "not a build for upgrades")
 
 	f.pushBuild("1.1.0", f.key)
@@ -370,9 +371,9 @@ func testSelfUpgradeRefusals(t *testing.T) {
 
 	// A push to the tag itself would pass all waves.
 	f.pushBuild("1.1.0", f.key)
-	manifest, err := f.hq.registry.Manifest(t.Context(), upgrade.Repository, "1.1.0")
+	manifest, err := f.hq.registry.Manifest(t.Context(), upgraderef.Repository, "1.1.0")
 	must(t, err)
-	must(t, f.hq.registry.PutManifest(t.Context(), upgrade.Repository, upgrade.Tag, manifest))
+	must(t, f.hq.registry.PutManifest(t.Context(), upgraderef.Repository, upgraderef.Tag, manifest))
 	time.Sleep(upgrade.TrialLimit)
 	f.requireStarts("1.1.0")
 

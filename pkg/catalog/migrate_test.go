@@ -136,7 +136,9 @@ seeds:
 			}
 		}
 	}
-	if all := len(catalogv1.RolloutStep_Kind_name) - 1; len(kinds) != all || compared < 100 {
+
+	// KIND_UNSPECIFIED is never written, and KIND_FINALIZED needs level 12.
+	if all := len(catalogv1.RolloutStep_Kind_name) - 2; len(kinds) != all || compared < 100 {
 		t.Errorf("the workloads had %d covers and %d of %d kinds of steps: %v", compared, len(kinds), all, kinds)
 	}
 }

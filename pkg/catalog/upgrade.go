@@ -6,8 +6,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/storedtext"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -18,11 +18,11 @@ import (
 // build the base of the record. Machines can't go back after that, so only its age or a person settles it.
 
 // upgradeRef is the ref whose record says which build each group runs.
-var upgradeRef = Ref{upgrade.Repository, upgrade.Tag}
+var upgradeRef = Ref{upgraderef.Repository, upgraderef.Tag}
 
 // isUpgrade reports whether the rules of this file apply to a rollout.
 func (s *state) isUpgrade(r *catalogv1.Rollout) bool {
-	return s.groupLevel >= feature.Upgrades && upgrade.IsRollout(r)
+	return s.groupLevel >= feature.Upgrades && upgraderef.InRollout(r)
 }
 
 // isOpenUpgrade reports whether a rollout is an upgrade that is neither rolled back nor final. A rollout that only
@@ -57,7 +57,7 @@ func (s *state) isUpgradeDue(now time.Time) bool {
 		return false
 	}
 	last := open[len(open)-1]
-	return last.Phase == RolloutSucceeded && isUnsettledAndEndedBy(last, now.Add(-upgrade.FinalAfter))
+	return last.Phase == RolloutSucceeded && isUnsettledAndEndedBy(last, now.Add(-upgraderef.FinalAfter))
 }
 
 // refuseUpgradeChange refuses a push to upgradeRef, and its deletion. Either would reach all groups at once.
@@ -66,7 +66,7 @@ func (m *Machine) refuseUpgradeChange(ref Ref) *Refusal {
 		return nil
 	}
 	return refuse(ErrInvalid, "%s says which version of fanout the groups run, and only a rollout changes it: "+
-		"push a build as %s:VERSION, and promote that", ref, upgrade.Repository)
+		"push a build as %s:VERSION, and promote that", ref, upgraderef.Repository)
 }
 
 // refuseUpgrade refuses an upgrade that could not be carried out, or not be taken back.

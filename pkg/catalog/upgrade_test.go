@@ -9,12 +9,12 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/fanout-io/fanout/internal/upgrade"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-var upgradeRef = catalog.Ref{Repository: upgrade.Repository, Tag: upgrade.Tag}
+var upgradeRef = catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag}
 
 // upgrade starts the upgrade to a build: to one group, to all others, and then to headquarters.
 func (p *product) upgrade(id string, build int) error {
@@ -80,7 +80,7 @@ func TestUpgrade_FinalOnlyByAgeOrCommand(t *testing.T) {
 
 			r := p.m.Snapshot().Rollout(last)
 			age := time.Unix(p.clock, 0).Sub(r.GetEnded().AsTime())
-			mayBeFinal = mayBeFinal || (r.GetPhase() == catalog.RolloutSucceeded && age >= upgrade.FinalAfter)
+			mayBeFinal = mayBeFinal || (r.GetPhase() == catalog.RolloutSucceeded && age >= upgraderef.FinalAfter)
 			if isFinal := p.finalBuild() == 1; isFinal != mayBeFinal {
 				t.Fatalf("final: %v, want %v\n%s", isFinal, mayBeFinal, p.records())
 			}
@@ -126,7 +126,7 @@ func TestUpgrade_OutlastsOtherRollouts(t *testing.T) {
 		}
 		p.requireError(p.steer("upgrade", catalog.SteerRollback), noError)
 
-		push := &catalogv1.Publish{Repository: upgrade.Repository, Tag: upgrade.Tag, Group: "hq", Target: p.image(2, upgradeRef)}
+		push := &catalogv1.Publish{Repository: upgraderef.Repository, Tag: upgraderef.Tag, Group: "hq", Target: p.image(2, upgradeRef)}
 		p.requireError(p.apply(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}), "only a rollout changes it")
 		once = true
 	})

@@ -14,7 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/domain/groupconfig"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/upgrade"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -86,7 +86,7 @@ func (n *Node) demands(snap *catalog.Snapshot) demands {
 	d := demands{n.cfg.Group: {AnyOf: []*catalogv1.Subscription{own}}}
 	if n.takesUpgrades() {
 		// The builds of fanout are no part of the subscription, since they reach no registry.
-		builds := &catalogv1.Subscription{Repositories: []string{upgrade.Repository}}
+		builds := &catalogv1.Subscription{Repositories: []string{upgraderef.Repository}}
 		d[n.cfg.Group].AnyOf = append(d[n.cfg.Group].AnyOf, builds)
 	}
 	for g := range snap.Groups() {

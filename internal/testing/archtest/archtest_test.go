@@ -70,7 +70,7 @@ var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pk
 	"internal/files/manifests", "internal/domain/groupconfig", "internal/text/storedtext",
 	"internal/names/revocation", "internal/rules/running", "internal/names/digests", "internal/feature",
 	"internal/names/pattern", "internal/text/duration", "internal/text/phrase", "internal/names/tagfilter", "internal/names/tagorder", "internal/sorted",
-	"internal/verifier"}
+	"internal/names/upgraderef", "internal/verifier"}
 
 // impure lists imports that a pure package may not use.
 var impure = []string{

@@ -8,8 +8,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -62,7 +62,7 @@ func (o *observer) groupLacksContent(r *catalogv1.Rollout, group string) bool {
 // lacksContent reports whether a site still has to fetch content for a rollout. It is also true if the site
 // has not yet checked what it needs.
 func (o *observer) lacksContent(r *catalogv1.Rollout, h *treev1.SiteHealth) bool {
-	if upgrade.IsRollout(r) {
+	if upgraderef.InRollout(r) {
 		// The registries of headquarters have each build, whatever its agents do.
 		return h.GetGroup() != o.ownGroup && lacksBuild(r, h)
 	}

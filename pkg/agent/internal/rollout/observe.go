@@ -13,10 +13,10 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/sentence"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/budgets"
@@ -233,7 +233,7 @@ var observedRank = map[string]int{
 // because it could not serve the release. A group that already serves the right images counts as delivered,
 // whatever has happened since.
 func (o *observer) observeGroup(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catalogv1.ObservedGroup {
-	if upgrade.IsRollout(r) {
+	if upgraderef.InRollout(r) {
 		return o.observeUpgrade(r, g)
 	}
 

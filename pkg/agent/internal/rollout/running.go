@@ -14,11 +14,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -79,7 +79,7 @@ func (c *Controller) addRunning(
 		observed.Contact = c.contactWithGrace(o, g.GetGroup())
 	}
 
-	if upgrade.IsRollout(r) {
+	if upgraderef.InRollout(r) {
 		return // No cluster runs a build of fanout.
 	}
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -18,7 +19,7 @@ import (
 // A group that can't be upgraded as a whole is observed as offline: a member is away, or takes no upgrades. The
 // exception is a member that falls silent while its group is being upgraded, since the new version may be the cause.
 
-var upgradeRef = catalog.Ref{Repository: upgrade.Repository, Tag: upgrade.Tag}
+var upgradeRef = catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag}
 
 // restartTime is how long a site may be unreachable before it counts as offline in an upgrade.
 const restartTime = time.Minute
@@ -176,7 +177,7 @@ func (o *observer) hasCurrentRecord(report *treev1.Upgrade) bool {
 }
 
 func (o *observer) whyNoUpgrades(site *treev1.SiteHealth) *sentence.Sentence {
-	return WhyNoUpgrades(site, o.fabric.Desired.IsSubscribedAt(site.GetGroup(), upgrade.Repository))
+	return WhyNoUpgrades(site, o.fabric.Desired.IsSubscribedAt(site.GetGroup(), upgraderef.Repository))
 }
 
 // WhyNoUpgrades returns why a site that has reported can't take upgrades through the tree, or nil if it can.
@@ -188,7 +189,7 @@ func WhyNoUpgrades(site *treev1.SiteHealth, getsBuilds bool) *sentence.Sentence 
 		return upgrade.Explain(report)
 	case !getsBuilds:
 		return sentence.New("upgrade-not-granted", "its group does not get %s: add that to its grant, and give all its members the key",
-			upgrade.Repository)
+			upgraderef.Repository)
 	}
 	return nil
 }

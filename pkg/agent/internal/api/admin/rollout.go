@@ -18,8 +18,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
@@ -327,7 +327,7 @@ func (s *RolloutHandlers) steerArchived(req *adminv1.SteerRolloutRequest) (*admi
 	isRollback := req.GetVerb() == catalog.SteerRollback
 	isRepeatedRollback := isRollback && r.GetPhase() == catalog.RolloutRolledBack
 	isRepeatedAbort := req.GetVerb() == catalog.SteerAbort && r.GetPhase() == catalog.RolloutAborted
-	isFinal := upgrade.IsRollout(r) && r.GetPhase() == catalog.RolloutSucceeded
+	isFinal := upgraderef.InRollout(r) && r.GetPhase() == catalog.RolloutSucceeded
 	isRepeatedFinalize := req.GetVerb() == catalog.SteerFinalize && isFinal
 	switch {
 	case isRepeatedRollback || isRepeatedAbort || isRepeatedFinalize:

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/upgrade"
@@ -40,7 +41,7 @@ func (s *StatusHandlers) whyUpgrade(
 	resp.Site = site.GetSite()
 	resp.AsOf = timestamppb.New(s.Env.Now())
 
-	record, _ := s.Node.Catalog().Get(catalog.Ref{Repository: upgrade.Repository, Tag: upgrade.Tag})
+	record, _ := s.Node.Catalog().Get(catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag})
 	state := s.Overview.UpgradeAt(site, record)
 	resp.Digest = state.GetWant()
 	resp.Revision = record.GetRevision()

@@ -8,8 +8,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/rules/keep"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -43,7 +43,7 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 // isBuildBelowHeadquarters reports whether a ref is a build of fanout itself, and the group is not headquarters. Its
 // agents then fetch the program for their own platform, and its registries get nothing.
 func isBuildBelowHeadquarters(group string, ref catalog.Ref) bool {
-	return ref.Repository == upgrade.Repository && grouppath.Parent(group) != ""
+	return ref.Repository == upgraderef.Repository && grouppath.Parent(group) != ""
 }
 
 // keptSet returns a new set of the tags that this group keeps in a snapshot. The set is not safe for

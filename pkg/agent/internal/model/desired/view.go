@@ -14,9 +14,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/keep"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -147,8 +147,8 @@ func IsPublishable(p *catalogv1.PublishSettings, ref catalog.Ref) bool {
 	if _, fallback := registry.IsFallbackTag(ref.Tag); fallback {
 		return false
 	}
-	if ref.Repository == upgrade.Repository {
-		return ref.Tag != upgrade.Tag
+	if ref.Repository == upgraderef.Repository {
+		return ref.Tag != upgraderef.Tag
 	}
 	return catalog.MatchPatterns(p.GetRepositories(), p.GetExclude(), ref.Repository)
 }

@@ -3,6 +3,7 @@ package overview
 import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -51,7 +52,7 @@ func (o *Overview) explainUpgrade(site *treev1.SiteHealth, rec *catalogv1.Record
 	if IsSilent(site) {
 		return states.Unknown, sentence.New("upgrade-why-silent", "it is not known what it runs: %s", causes.ReasonField(site)), nil
 	}
-	if why := rollout.WhyNoUpgrades(site, o.Subscribes(site.GetGroup(), upgrade.Repository)); why != nil {
+	if why := rollout.WhyNoUpgrades(site, o.Subscribes(site.GetGroup(), upgraderef.Repository)); why != nil {
 		return states.Unsubscribed, why, sentence.New("fix-upgrade-none", "set it up as in docs/upgrade.md, or upgrade its package")
 	}
 
@@ -69,7 +70,7 @@ func (o *Overview) explainUpgrade(site *treev1.SiteHealth, rec *catalogv1.Record
 		return states.Delivering, reason, nil
 	case treev1.Upgrade_STATE_REFUSED, treev1.Upgrade_STATE_TAKEN_BACK:
 		return states.Failed, reason, sentence.New("fix-upgrade-failed",
-			"roll the upgrade back with fanoutctl rollout rollback %s, or fix the cause and retry the group", upgrade.Repository)
+			"roll the upgrade back with fanoutctl rollout rollback %s, or fix the cause and retry the group", upgraderef.Repository)
 	}
 	return states.Waiting, reason, nil
 }

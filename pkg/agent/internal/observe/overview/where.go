@@ -12,8 +12,8 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/naming"
@@ -84,7 +84,7 @@ func newestReleaseDigest(rec *catalogv1.Record) string {
 func (o *Overview) siteRefs(
 	view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record, siteAnswers answers,
 ) (refs []*adminv1.SiteRef) {
-	if upgrade.IsRef(ref.Repository, ref.Tag) {
+	if upgraderef.Is(ref.Repository, ref.Tag) {
 		return o.upgradeAtAll(view, rec)
 	}
 

@@ -12,8 +12,8 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/registry"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
@@ -115,19 +115,19 @@ func (pl *Planner) itemsOf(
 			Target:           image.Descriptor,
 			Referrers:        image.Referrers,
 		}
-		if item.Repository == upgrade.Repository {
-			if req.GetAs() != "" && req.GetAs() != upgrade.Tag {
+		if item.Repository == upgraderef.Repository {
+			if req.GetAs() != "" && req.GetAs() != upgraderef.Tag {
 				return nil, nil, status.Errorf(codes.InvalidArgument, "an upgrade of fanout always moves the tag %s; leave out --as",
-					upgrade.Tag)
+					upgraderef.Tag)
 			}
-			item.Tag = upgrade.Tag
+			item.Tag = upgraderef.Tag
 		}
 		destination, err := overview.ParseRef(item.Repository + ":" + item.Tag)
 		if err != nil {
 			return nil, nil, err
 		}
 
-		isOnlyPromoted := isPinOfPublished(settings, destination) || upgrade.IsRef(item.Repository, item.Tag)
+		isOnlyPromoted := isPinOfPublished(settings, destination) || upgraderef.Is(item.Repository, item.Tag)
 		if !desired.IsPublishable(settings.GetPublish(), destination) && !isOnlyPromoted {
 			return nil, nil, overview.NotPublishableError(destination)
 		}

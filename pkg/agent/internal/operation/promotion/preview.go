@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/phrase"
-	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -41,7 +41,7 @@ type servedImage struct{ digest, tag string }
 // Preview completes the response to a dry run. It adds the images that the waves serve now, whether the sites
 // are ready, and warnings.
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
-	if upgrade.IsRollout(resp.GetRollout()) {
+	if upgraderef.InRollout(resp.GetRollout()) {
 		pl.previewUpgrade(ctx, resp)
 		return
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -27,7 +28,7 @@ const maxNamedSites = 20
 // CheckUpgrade refuses an upgrade of fanout that no site would take, and returns warnings about the sites that will
 // not. It does nothing for other rollouts. Only the sites decide whom they trust: these checks just say it early.
 func (pl *Planner) CheckUpgrade(ctx context.Context, r *catalogv1.Rollout) (warnings []string, err error) {
-	if !upgrade.IsRollout(r) {
+	if !upgraderef.InRollout(r) {
 		return nil, nil
 	}
 	if snap := pl.Node.Catalog(); snap.Level() < feature.Upgrades {
@@ -76,7 +77,7 @@ func (pl *Planner) checkBuild(ctx context.Context, build *upgrade.Build) error {
 		return fmt.Errorf("%w: run 'fanoutctl upgrade sign', and push it again", upgrade.ErrUnsigned)
 	}
 
-	ref := catalog.Ref{Repository: upgrade.Repository, Tag: upgrade.Tag}
+	ref := catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag}
 	rec, _ := pl.Node.Catalog().Get(ref)
 	if digest := catalog.TagDigest(rec); digest != "" {
 		final, err := pl.readBuild(ctx, ref, digest)
@@ -137,7 +138,7 @@ func (pl *Planner) warnOfMissingBases(build *upgrade.Build) (warnings []string) 
 	for _, version := range slices.Sorted(maps.Keys(sitesByVersion)) {
 		sites := phrase.List(slices.Sorted(slices.Values(sitesByVersion[version])), maxNamedSites)
 		warnings = append(warnings, fmt.Sprintf("%s will fetch the whole program: to send a delta instead, first push the build "+
-			"that runs there as %s:%s", sites, upgrade.Repository, version))
+			"that runs there as %s:%s", sites, upgraderef.Repository, version))
 	}
 	return warnings
 }
@@ -152,7 +153,7 @@ func needsProgram(site *treev1.SiteHealth, build *upgrade.Build) bool {
 // hasBaseAbove reports whether headquarters' registry, or a machine above a site, has the program that the site runs.
 func (pl *Planner) hasBaseAbove(site *treev1.SiteHealth, sitesByGroup map[string][]*treev1.SiteHealth) bool {
 	version := site.GetVersion()
-	rec, _ := pl.Node.Catalog().Get(catalog.Ref{Repository: upgrade.Repository, Tag: version})
+	rec, _ := pl.Node.Catalog().Get(catalog.Ref{Repository: upgraderef.Repository, Tag: version})
 	if catalog.ShownBy(rec, pl.Config.Group) != "" {
 		return true
 	}
@@ -171,7 +172,7 @@ func (pl *Planner) hasBaseAbove(site *treev1.SiteHealth, sitesByGroup map[string
 
 // whyNotUpgraded returns why a site will not take a build, or "" if it should.
 func (pl *Planner) whyNotUpgraded(site *treev1.SiteHealth, build *upgrade.Build) (takesUpgrades bool, reason string) {
-	if why := rollout.WhyNoUpgrades(site, pl.Overview.Subscribes(site.GetGroup(), upgrade.Repository)); why != nil {
+	if why := rollout.WhyNoUpgrades(site, pl.Overview.Subscribes(site.GetGroup(), upgraderef.Repository)); why != nil {
 		return false, why.GetText() + "; its group counts as offline"
 	}
 	if upgrade.IsNewer(site.GetVersion(), build.Version) {

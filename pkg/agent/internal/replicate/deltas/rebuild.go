@@ -13,7 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/delta/recompress"
-	"github.com/fanout-io/fanout/internal/upgrade"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -152,7 +152,7 @@ func (a *attempt) alwaysPrefersDelta() bool {
 }
 
 // isProgram reports whether a request is for a program of fanout itself.
-func isProgram(req transfer.Request) bool { return req.Repository == upgrade.Repository }
+func isProgram(req transfer.Request) bool { return req.Repository == upgraderef.Repository }
 
 // hasWholeLayer reports whether the whole layer has arrived, through a download that ran beside the requests for
 // a delta.

@@ -5,7 +5,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/fanout-io/fanout/internal/upgrade"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 )
 
 // Below headquarters, the programs of fanout's own builds are in no registry. A site serves those that its machine has.
@@ -17,7 +17,7 @@ func (l *Local) ProgramSize(repo, digest string) int64 {
 }
 
 func (l *Local) findProgram(repo, digest string) (path string, size int64) {
-	if repo != upgrade.Repository {
+	if repo != upgraderef.Repository {
 		return "", 0
 	}
 	return l.Programs.Find(digest)
@@ -48,5 +48,5 @@ var errNotInRegistry = errors.New("this site's registry has no builds of fanout"
 // lacksBuilds reports whether repo has fanout's builds, and this site has no registry that keeps them.
 func (srv *Server) lacksBuilds(repo string) bool {
 	keepsBuilds := srv.Config.Headquarters() && srv.Local.Registry != nil
-	return repo == upgrade.Repository && !keepsBuilds
+	return repo == upgraderef.Repository && !keepsBuilds
 }

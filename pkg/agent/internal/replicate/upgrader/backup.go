@@ -20,7 +20,7 @@ func (u *Upgrader) backUpHeadquarters() error {
 		return nil
 	}
 
-	contents, err := backup.List(u.ConfigFile, os.LookupEnv)
+	contents, err := backup.List(u.Machine.ConfigFile, u.Machine.LookupEnv)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -15,7 +16,7 @@ import (
 // manifestTimeout limits the time for getting a manifest that has not come with its record.
 const manifestTimeout = time.Minute
 
-var upgradeRef = catalog.Ref{Repository: upgrade.Repository, Tag: upgrade.Tag}
+var upgradeRef = catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag}
 
 // order is what headquarters wants of this group. Builds are named by their digests, which may be empty.
 type order struct {
@@ -44,7 +45,7 @@ func (u *Upgrader) currentOrder() order {
 	record, found := snap.Get(upgradeRef)
 	if !found {
 		// A group that does not get the repository can't know of a rollback. So a candidate must stay there.
-		mayBeMissing := desired.IsDropped(snap, upgrade.Repository) && u.Dir.State().Next.IsActive()
+		mayBeMissing := desired.IsDropped(snap, upgraderef.Repository) && u.Dir.State().Next.IsActive()
 		return order{isKnown: !mayBeMissing}
 	}
 
@@ -126,8 +127,8 @@ func (u *Upgrader) load(ctx context.Context, o order, digest string) (loadedBuil
 // request returns the request for a part of a build.
 func (o order) request(build, digest string) transfer.Request {
 	return transfer.Request{
-		Repository: upgrade.Repository,
-		Tag:        upgrade.Tag,
+		Repository: upgraderef.Repository,
+		Tag:        upgraderef.Tag,
 		Revision:   o.revision,
 		Root:       build,
 		Digest:     digest,

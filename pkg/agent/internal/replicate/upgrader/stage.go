@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -72,7 +73,7 @@ func (u *Upgrader) whileWanted(ctx context.Context, o order, fetch func(context.
 // fetch stores the program of a build. It reads it from the registry at headquarters, or else from other sites.
 func (u *Upgrader) fetch(ctx context.Context, o order, build *upgrade.Installed) (err error) {
 	program := build.Program
-	if content, err := u.Content.OpenBlob(ctx, upgrade.Repository, program.Digest, 0 /* off */, program.Size); err == nil {
+	if content, err := u.Content.OpenBlob(ctx, upgraderef.Repository, program.Digest, 0 /* off */, program.Size); err == nil {
 		err = u.Dir.Store(program, content)
 		_ = content.Close()
 		if err == nil || files.IsDiskError(err) {

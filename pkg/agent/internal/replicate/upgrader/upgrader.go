@@ -40,8 +40,6 @@ type Deps struct {
 	Dir     *upgrade.Dir
 	// Version is the version that runs.
 	Version string
-	// ConfigFile is the path of the configuration, for the backup of headquarters.
-	ConfigFile string
 
 	Node    *member.Member
 	Content *source.Server
