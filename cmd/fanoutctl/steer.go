@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -251,6 +252,9 @@ func (a *app) runSteer(
 		}
 		req.Id = id
 
+		if action.verb == catalog.SteerFinalize {
+			a.warnOfSitesWithoutUpgrade(ctx, c)
+		}
 		if mustConfirm {
 			if err := a.confirmSteer(ctx, c, action, id); err != nil {
 				return err
@@ -305,6 +309,23 @@ func (a *app) warnOfIncompleteRollouts(ctx context.Context, c *client.Client, id
 	for _, earlierID := range r.GetHalfWay() {
 		fmt.Fprintf(a.stderr, "Warning: groups that had rollout %s, which did not reach all, return to its images.\n"+
 			"To take them back, too, run: fanoutctl rollout rollback %[1]s\n", screen.Clean(earlierID))
+	}
+}
+
+// warnOfSitesWithoutUpgrade names the sites that are not known to run the upgrade. A rollout succeeds without offline
+// groups, and a site can take its build back later.
+func (a *app) warnOfSitesWithoutUpgrade(ctx context.Context, c *client.Client) {
+	const ref = upgraderef.Repository + ":" + upgraderef.Tag
+	var sites []string
+	for _, site := range getSiteStates(ctx, c, ref) {
+		hasUpgrade := site.GetState() == string(states.Delivered) && site.GetDigest() != ""
+		if !hasUpgrade {
+			sites = append(sites, site.GetSite())
+		}
+	}
+	if len(sites) > 0 {
+		fmt.Fprintf(a.stderr, "Warning: the new version is not known to run at %s.\nTo see why, run: fanoutctl where %s\n",
+			screen.Clean(shortList(sites)), ref)
 	}
 }
 

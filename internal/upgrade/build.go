@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
@@ -16,12 +18,8 @@ import (
 //
 // Packages that are years old must be able to start a build. So fields may be added here, but none may change.
 const (
-	// ManifestType is the media type of a build's manifest.
-	ManifestType = "application/vnd.oci.image.manifest.v1+json"
-
-	programType       = "application/vnd.fanout.upgrade.program.v1"
-	signedAnnotation  = "io.github.fanout.upgrade.signed"
-	versionAnnotation = "org.opencontainers.image.version"
+	programType      = "application/vnd.fanout.upgrade.program.v1"
+	signedAnnotation = "io.github.fanout.upgrade.signed"
 
 	// maxProgramSize bounds the disk space that a build can claim.
 	maxProgramSize = 512 << 20
@@ -111,9 +109,9 @@ func (b *Build) Manifest() (content, config []byte, err error) {
 
 	m := manifest{
 		SchemaVersion: 2,
-		MediaType:     ManifestType,
+		MediaType:     v1.MediaTypeImageManifest,
 		Config:        descriptor{statementType, ProgramOf(config)},
-		Annotations:   map[string]string{signedAnnotation: string(signed), versionAnnotation: b.Version},
+		Annotations:   map[string]string{signedAnnotation: string(signed), v1.AnnotationVersion: b.Version},
 	}
 	for _, platform := range slices.Sorted(maps.Keys(b.Programs)) {
 		m.Layers = append(m.Layers, descriptor{programType, b.Programs[platform]})

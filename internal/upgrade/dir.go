@@ -115,7 +115,7 @@ func (d *Dir) Store(program Program, content io.Reader) (err error) {
 	}
 	defer os.Remove(temporary)
 
-	copyErr := checkContent(program, io.TeeReader(content, file))
+	copyErr := program.Verify(io.TeeReader(content, file))
 	if err := errors.Join(copyErr, file.Sync(), file.Close()); err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (d *Dir) Verify(installed *Installed, platform string, keys Keys) error {
 		return err
 	}
 	defer file.Close()
-	return checkContent(installed.Program, file)
+	return installed.Program.Verify(file)
 }
 
 // VerifySignature returns an error unless the keys vouch for the version and the program of an installed build.
@@ -162,7 +162,8 @@ func (i *Installed) VerifySignature(platform string, keys Keys) error {
 	return nil
 }
 
-func checkContent(program Program, content io.Reader) error {
+// Verify returns ErrChangedFile unless content is the program.
+func (program Program) Verify(content io.Reader) error {
 	hash := digests.New(program.Digest)
 	size, err := io.Copy(hash, io.LimitReader(content, program.Size+1))
 	if err != nil {

@@ -17,7 +17,7 @@ type Machine struct {
 	PackageVersion, PackagePath string
 	// Running is the digest of the build that this process runs. It is empty for the packaged program.
 	Running string
-	// Started is when this process started, by the monotonic clock.
+	// Started is when the launcher chose this process, by the monotonic clock.
 	Started time.Time
 	// Blocked is why the launcher could not start the final version. It is usually nil.
 	Blocked *BlockedError

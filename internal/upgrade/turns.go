@@ -57,7 +57,7 @@ func allowedToSwitch(members []*treev1.SiteHealth, leader string) (sites []strin
 
 // holdsUp reports whether a member that wants to switch must wait for another one.
 func holdsUp(other, member *treev1.SiteHealth, isLeader bool) bool {
-	if !IsReady(other) {
+	if !isReady(other) {
 		return true
 	}
 
@@ -72,7 +72,13 @@ func holdsUp(other, member *treev1.SiteHealth, isLeader bool) bool {
 	switch otherUpgrade.GetState() {
 	case treev1.Upgrade_STATE_TAKEN_BACK, treev1.Upgrade_STATE_REFUSED:
 		return isSameBuild // A build that has failed at one member must not spread.
-	case treev1.Upgrade_STATE_FETCHING, treev1.Upgrade_STATE_WAITING:
+	case treev1.Upgrade_STATE_WAITING:
+		// Nor must one that is in doubt. The member that repeats its trial goes first, even if it leads by now.
+		if isSameBuild && otherUpgrade.GetRepeats() != member.GetUpgrade().GetRepeats() {
+			return otherUpgrade.GetRepeats()
+		}
+		return isLeader
+	case treev1.Upgrade_STATE_FETCHING:
 		return isLeader
 	case treev1.Upgrade_STATE_OFF:
 		return false
@@ -80,9 +86,9 @@ func holdsUp(other, member *treev1.SiteHealth, isLeader bool) bool {
 	return isLeader && isUndecided
 }
 
-// IsReady reports whether a member can do its part while another one restarts. A separate registry does not count,
+// isReady reports whether a member can do its part while another one restarts. A separate registry does not count,
 // since it neither stops with an agent nor recovers by waiting. member is nil if it is not connected.
-func IsReady(member *treev1.SiteHealth) bool {
+func isReady(member *treev1.SiteHealth) bool {
 	if member == nil || member.GetStarting() {
 		return false
 	}

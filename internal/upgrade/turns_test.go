@@ -38,6 +38,10 @@ func TestTurns(t *testing.T) {
 	embeddedDown[2].RegistryType = "embedded"
 	harborDown := membersIn(waiting, waiting, running)
 	harborDown[2].RegistryType = "harbor"
+	followerRepeats := membersIn(waiting, waiting, waiting)
+	followerRepeats[2].Upgrade.Repeats = true
+	leaderRepeats := membersIn(waiting, waiting, waiting)
+	leaderRepeats[0].Upgrade.Repeats = true
 
 	for _, tt := range []struct {
 		name    string
@@ -52,6 +56,8 @@ func TestTurns(t *testing.T) {
 		{"a member is away", membersIn(waiting, waiting, away), ""},
 		{"a member is starting", membersIn(waiting, waiting, starting), ""},
 		{"a failed build does not spread", membersIn(waiting, takenBack, waiting), ""},
+		{"a build in doubt does not spread", followerRepeats, "c"},
+		{"a leader repeats its trial first", leaderRepeats, "a"},
 		{"an embedded registry is down", embeddedDown, ""},
 		{"a Harbor is down", harborDown, "b"},
 		{"a failure does not stop a rollback", membersIn(returning, takenBack, returning), "c"},

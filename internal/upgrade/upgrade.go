@@ -20,7 +20,7 @@ var (
 
 	// TrialTime is how long a new version must run, from the moment at which it works, to pass its trial.
 	TrialTime = 2 * time.Minute
-	// TrialLimit is how long a new version may take to pass its trial.
+	// TrialLimit is the time after which a new version that does not work is taken back.
 	TrialLimit = 5 * time.Minute
 )
 

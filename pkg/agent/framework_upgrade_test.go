@@ -107,10 +107,13 @@ func (m *machine) installedKeys() (upgrade.Keys, error) {
 	return m.keys, nil
 }
 
-func (m *machine) installKey(key ed25519.PrivateKey) {
+func (m *machine) installKey(keys ...ed25519.PrivateKey) {
 	m.fleet.mu.Lock()
 	defer m.fleet.mu.Unlock()
-	m.keys = upgrade.Keys{key.Public().(ed25519.PublicKey)}
+	m.keys = nil
+	for _, key := range keys {
+		m.keys = append(m.keys, key.Public().(ed25519.PublicKey))
+	}
 }
 
 // runnerFunc is a function that spawn can run.
@@ -264,7 +267,12 @@ func (f *fleet) startsOf(version string) (sites []string) {
 // pushBuild pushes the build of a version, for two platforms, with the signatures of the keys.
 func (f *fleet) pushBuild(version string, keys ...ed25519.PrivateKey) {
 	f.t.Helper()
-	program := programOf(version)
+	f.pushProgram(version, programOf(version), keys...)
+}
+
+// pushProgram is pushBuild with any program.
+func (f *fleet) pushProgram(version string, program []byte, keys ...ed25519.PrivateKey) {
+	f.t.Helper()
 	other := registrytest.Bytes(2, programSize)
 	build, err := upgrade.NewBuild(upgrade.Statement{
 		Version:  version,
@@ -277,7 +285,7 @@ func (f *fleet) pushBuild(version string, keys ...ed25519.PrivateKey) {
 
 	content, statement, err := build.Manifest()
 	must(f.t, err)
-	manifest := registry.Manifest{Digest: upgrade.ProgramOf(content).Digest, MediaType: upgrade.ManifestType, Content: content}
+	manifest := registry.Manifest{Digest: upgrade.ProgramOf(content).Digest, MediaType: registry.MediaTypeOCIManifest, Content: content}
 	f.hq.push(upgraderef.Repository+":"+version, registrytest.Image{Manifest: manifest, Blobs: [][]byte{statement, program, other}})
 }
 

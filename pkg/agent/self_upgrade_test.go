@@ -422,6 +422,30 @@ func testSelfUpgradeReplacedKey(t *testing.T) {
 	city.waitReady()
 }
 
+// TestSelfUpgrade_KeyIsReplacedInOrder follows the manual: add the key, promote, and remove the old key.
+func TestSelfUpgrade_KeyIsReplacedInOrder(t *testing.T) { inWorld(t, testSelfUpgradeKeyInOrder) }
+
+func testSelfUpgradeKeyInOrder(t *testing.T) {
+	f := startFleet(t, hqAndCity())
+	city := f.machines["sz-a"]
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	p.steer(catalog.SteerFinalize)
+	f.waitWhy("sz-a", "for good")
+
+	_, newKey, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	city.installKey(f.key, newKey)
+	time.Sleep(time.Minute)
+	f.pushBuild("1.1.0", newKey)
+	f.waitRollout(f.promote("1.1.0", wavesOf("hq/sz")...), catalog.RolloutSucceeded)
+
+	city.stop()
+	city.installKey(newKey)
+	city.powerOn()
+	city.waitReady()
+}
+
 func TestSelfUpgrade_NewerPackageWins(t *testing.T) { inWorld(t, testSelfUpgradeNewerPackage) }
 
 func testSelfUpgradeNewerPackage(t *testing.T) {

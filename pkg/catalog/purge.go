@@ -215,7 +215,8 @@ func (e *edit) preventReturn(repository, digest string) {
 	for _, stored := range e.machine.recordsOf(repository) {
 		ref := RefOf(stored)
 		e.dropConflictsLostBy(ref, digest)
-		if isPromotedOver(e.readRecord(ref), digest) {
+		// Settling would make an upgrade final. So the purge of its previous build stays suspended until then.
+		if !e.machine.isUpgradeRef(ref) && isPromotedOver(e.readRecord(ref), digest) {
 			e.settleAll(e.mutableRecord(ref)) // A settled rollout can't be rolled back.
 		}
 

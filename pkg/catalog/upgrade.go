@@ -25,6 +25,9 @@ func (s *state) isUpgrade(r *catalogv1.Rollout) bool {
 	return s.groupLevel >= feature.Upgrades && upgraderef.InRollout(r)
 }
 
+// isUpgradeRef reports whether the rules of this file apply to a ref.
+func (m *Machine) isUpgradeRef(ref Ref) bool { return m.level >= feature.Upgrades && ref == upgradeRef }
+
 // isOpenUpgrade reports whether a rollout is an upgrade that is neither rolled back nor final. A rollout that only
 // brings the final build to more groups is not open.
 func (s *state) isOpenUpgrade(r *catalogv1.Rollout) bool {
@@ -62,7 +65,7 @@ func (s *state) isUpgradeDue(now time.Time) bool {
 
 // refuseUpgradeChange refuses a push to upgradeRef, and its deletion. Either would reach all groups at once.
 func (m *Machine) refuseUpgradeChange(ref Ref) *Refusal {
-	if m.level < feature.Upgrades || ref != upgradeRef {
+	if !m.isUpgradeRef(ref) {
 		return nil
 	}
 	return refuse(ErrInvalid, "%s says which version of fanout the groups run, and only a rollout changes it: "+

@@ -6,12 +6,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
@@ -19,29 +21,8 @@ import (
 	"github.com/fanout-io/fanout/internal/upgrade"
 )
 
-const (
-	// markerFile, with the content marker, identifies a directory as a layout.
-	markerFile = "oci-layout"
-	marker     = `{"imageLayoutVersion":"1.0.0"}`
-
-	indexFile      = "index.json"
-	indexType      = "application/vnd.oci.image.index.v1+json"
-	nameAnnotation = "org.opencontainers.image.ref.name"
-)
-
-// index is the content of indexFile.
-type index struct {
-	SchemaVersion int          `json:"schemaVersion"`
-	MediaType     string       `json:"mediaType"`
-	Manifests     []descriptor `json:"manifests"`
-}
-
-type descriptor struct {
-	MediaType   string            `json:"mediaType"`
-	Digest      string            `json:"digest"`
-	Size        int64             `json:"size"`
-	Annotations map[string]string `json:"annotations,omitempty"`
-}
+// marker is the content of the file that identifies a directory as a layout.
+const marker = `{"imageLayoutVersion":"` + v1.ImageLayoutVersion + `"}`
 
 // Write creates a layout with the unsigned build of a version. programs has the path of fanoutd for each platform,
 // such as "linux/amd64". The same arguments give the same bytes.
@@ -69,7 +50,7 @@ func Write(dir, version string, programs map[string]string) error {
 		return fmt.Errorf("the build in %s: %w", dir, err)
 	}
 
-	if err := atomicfile.Replace(filepath.Join(dir, markerFile), []byte(marker), 0o644); err != nil {
+	if err := atomicfile.Replace(filepath.Join(dir, v1.ImageLayoutFile), []byte(marker), 0o644); err != nil {
 		return err
 	}
 	return Save(dir, build)
@@ -82,16 +63,16 @@ func Read(dir string) (*upgrade.Build, error) {
 	if err != nil {
 		return nil, err
 	}
-	if entry.MediaType != upgrade.ManifestType {
+	if entry.MediaType != v1.MediaTypeImageManifest {
 		return nil, upgrade.ErrNoBuild
 	}
 
-	path := BlobPath(dir, entry.Digest)
+	path := BlobPath(dir, entry.Digest.String())
 	content, err := files.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("its manifest can't be read: %w", err)
 	}
-	if digests.Of(content, entry.Digest) != entry.Digest {
+	if digests.Of(content, entry.Digest.String()) != entry.Digest.String() {
 		return nil, fmt.Errorf("its manifest %s was changed", path)
 	}
 	build, err := upgrade.ParseBuild(content)
@@ -123,25 +104,25 @@ func Save(dir string, build *upgrade.Build) error {
 	}
 
 	previous, _ := readIndex(dir) // A new layout has no index yet.
-	if previous.Digest == manifest.Digest {
+	if previous.Digest.String() == manifest.Digest {
 		return nil
 	}
-	entry := descriptor{
-		MediaType:   upgrade.ManifestType,
-		Digest:      manifest.Digest,
+	entry := v1.Descriptor{
+		MediaType:   v1.MediaTypeImageManifest,
+		Digest:      digest.Digest(manifest.Digest),
 		Size:        manifest.Size,
-		Annotations: map[string]string{nameAnnotation: build.Version},
+		Annotations: map[string]string{v1.AnnotationRefName: build.Version},
 	}
-	data, err := json.Marshal(index{SchemaVersion: 2, MediaType: indexType, Manifests: []descriptor{entry}})
+	data, err := json.Marshal(v1.Index{SchemaVersion: 2, MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{entry}})
 	if err != nil {
 		return err
 	}
-	if err := atomicfile.Replace(filepath.Join(dir, indexFile), data, 0o644); err != nil {
+	if err := atomicfile.Replace(filepath.Join(dir, v1.ImageIndexFile), data, 0o644); err != nil {
 		return err
 	}
 
 	if previous.Digest != "" {
-		_ = os.Remove(BlobPath(dir, previous.Digest)) // A blob that nothing refers to does no harm.
+		_ = os.Remove(BlobPath(dir, previous.Digest.String())) // A blob that nothing refers to does no harm.
 	}
 	return nil
 }
@@ -152,28 +133,28 @@ func BlobPath(dir, digest string) string {
 }
 
 // readIndex returns the only entry in the index of a layout.
-func readIndex(dir string) (descriptor, error) {
-	path := filepath.Join(dir, indexFile)
+func readIndex(dir string) (v1.Descriptor, error) {
+	path := filepath.Join(dir, v1.ImageIndexFile)
 	data, err := files.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return descriptor{}, fmt.Errorf("it has no %s, so %w", indexFile, upgrade.ErrNoBuild)
+		return v1.Descriptor{}, fmt.Errorf("it has no %s, so %w", v1.ImageIndexFile, upgrade.ErrNoBuild)
 	}
 	if err != nil {
-		return descriptor{}, err
+		return v1.Descriptor{}, err
 	}
 
-	var parsed index
+	var parsed v1.Index
 	if err := json.Unmarshal(data, &parsed); err != nil {
-		return descriptor{}, fmt.Errorf("%s is damaged: %w", path, err)
+		return v1.Descriptor{}, fmt.Errorf("%s is damaged: %w", path, err)
 	}
 	if len(parsed.Manifests) != 1 {
-		return descriptor{}, fmt.Errorf("%s lists %d manifests instead of one", path, len(parsed.Manifests))
+		return v1.Descriptor{}, fmt.Errorf("%s lists %d manifests instead of one", path, len(parsed.Manifests))
 	}
 
 	// The digest becomes a path, and must not lead out of the directory.
 	entry := parsed.Manifests[0]
-	if !digests.Valid(entry.Digest) || digests.IsSHA512(entry.Digest) {
-		return descriptor{}, fmt.Errorf("%s has no valid SHA-256 digest", path)
+	if !digests.Valid(entry.Digest.String()) || digests.IsSHA512(entry.Digest.String()) {
+		return v1.Descriptor{}, fmt.Errorf("%s has no valid SHA-256 digest", path)
 	}
 	return entry, nil
 }
@@ -200,13 +181,9 @@ func checkBlob(dir string, blob upgrade.Program) error {
 	}
 	defer file.Close()
 
-	hash := digests.New(blob.Digest)
-	size, err := io.Copy(hash, io.LimitReader(file, blob.Size+1))
-	if err != nil {
-		return err
-	}
-	if size != blob.Size || digests.Sum(hash) != blob.Digest {
+	err = blob.Verify(file)
+	if errors.Is(err, upgrade.ErrChangedFile) {
 		return fmt.Errorf("%s was changed", file.Name())
 	}
-	return nil
+	return err
 }

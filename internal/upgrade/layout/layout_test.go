@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"github.com/fanout-io/fanout/internal/upgrade"
 )
 
@@ -87,7 +89,7 @@ func TestRead_Refuses(t *testing.T) {
 	must(t, err)
 	program := BlobPath("", upgrade.ProgramOf([]byte("linux/arm64")).Digest)
 	manifest := BlobPath("", entry.Digest)
-	image := strings.Replace(contents(t, dir)[indexFile], upgrade.ManifestType, indexType, 1)
+	image := strings.Replace(contents(t, dir)[v1.ImageIndexFile], v1.MediaTypeImageManifest, v1.MediaTypeImageIndex, 1)
 
 	// An empty content removes the file.
 	tests := []struct{ name, file, content, want string }{
@@ -96,11 +98,11 @@ func TestRead_Refuses(t *testing.T) {
 		{"missing program", program, "", `"linux/arm64" is not intact`},
 		{"changed manifest", manifest, "{}", "was changed"},
 		{"missing manifest", manifest, "", "manifest can't be read"},
-		{"missing index", indexFile, "", "make package"},
-		{"container image", indexFile, image, "make package"},
-		{"damaged index", indexFile, "{", "is damaged"},
-		{"two manifests", indexFile, `{"manifests":[{},{}]}`, "2 manifests"},
-		{"path as digest", indexFile, `{"manifests":[{"digest":"sha256:../../oci-layout"}]}`, "no valid SHA-256"},
+		{"missing index", v1.ImageIndexFile, "", "make package"},
+		{"container image", v1.ImageIndexFile, image, "make package"},
+		{"damaged index", v1.ImageIndexFile, "{", "is damaged"},
+		{"two manifests", v1.ImageIndexFile, `{"manifests":[{},{}]}`, "2 manifests"},
+		{"path as digest", v1.ImageIndexFile, `{"manifests":[{"digest":"sha256:../../oci-layout"}]}`, "no valid SHA-256"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -120,7 +122,7 @@ func TestRead_Refuses(t *testing.T) {
 
 func FuzzRead(f *testing.F) {
 	dir := newLayout(f)
-	path := filepath.Join(dir, indexFile)
+	path := filepath.Join(dir, v1.ImageIndexFile)
 	valid, err := os.ReadFile(path)
 	must(f, err)
 	f.Add(valid)

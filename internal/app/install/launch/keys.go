@@ -12,8 +12,8 @@ import (
 	"github.com/fanout-io/fanout/internal/upgrade"
 )
 
-// InstalledKeys reads upgrade.KeysFile. It refuses a file that somebody other than root could have written.
-func InstalledKeys() (upgrade.Keys, error) {
+// installedKeys reads upgrade.KeysFile. It refuses a file that somebody other than root could have written.
+func installedKeys() (upgrade.Keys, error) {
 	path, err := filepath.EvalSymlinks(upgrade.KeysFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, upgrade.ErrNoKey
@@ -46,7 +46,8 @@ func checkOnlyRootWrites(path string) error {
 		}
 
 		// In a sticky directory, only its owner can replace a file.
-		isProtected := info.Mode().Perm()&writableByOthers == 0 || (info.IsDir() && info.Mode()&fs.ModeSticky != 0)
+		isSticky := info.IsDir() && info.Mode()&fs.ModeSticky != 0
+		isProtected := info.Mode().Perm()&writableByOthers == 0 || isSticky
 		if ownerOf(info) != 0 || !isProtected {
 			return fmt.Errorf("only root may be able to change %s: run 'chown root: %[2]s' and 'chmod go-w %[2]s'",
 				upgrade.KeysFile, path)

@@ -57,7 +57,7 @@ const Platform = runtime.GOOS + "/" + runtime.GOARCH
 
 // New returns the launcher of this process, which has the given version. The caller sets its exported fields.
 func New(version string) (*Launcher, error) {
-	l := &Launcher{Keys: InstalledKeys}
+	l := &Launcher{Keys: installedKeys}
 	if text, isStarted := os.LookupEnv(variable); isStarted {
 		if err := json.Unmarshal([]byte(text), &l.origin); err != nil {
 			return nil, fmt.Errorf("the environment variable %s is only for fanoutd itself: unset it", variable)

@@ -229,19 +229,19 @@ func TestLogTail_Panic(t *testing.T) {
 func TestInstalledKeys(t *testing.T) {
 	defer func(path string) { upgrade.KeysFile = path }(upgrade.KeysFile)
 	upgrade.KeysFile = filepath.Join(t.TempDir(), "keys.pub")
-	if _, err := InstalledKeys(); !errors.Is(err, upgrade.ErrNoKey) {
+	if _, err := installedKeys(); !errors.Is(err, upgrade.ErrNoKey) {
 		t.Errorf("without a file: %v", err)
 	}
 
 	keys, _ := newSite(t).Keys()
 	must(t, os.WriteFile(upgrade.KeysFile, keys.PEM(), 0o644))
-	_, err := InstalledKeys()
+	_, err := installedKeys()
 	if isRoot := os.Geteuid() == 0; isRoot != (err == nil) {
 		t.Errorf("a file of user %d: %v", os.Geteuid(), err)
 	}
 
 	must(t, os.Chmod(upgrade.KeysFile, 0o666))
-	if _, err := InstalledKeys(); !strings.Contains(fmt.Sprint(err), "only root") {
+	if _, err := installedKeys(); !strings.Contains(fmt.Sprint(err), "only root") {
 		t.Errorf("a file that all can write: %v", err)
 	}
 }

@@ -78,7 +78,7 @@ func (s *notificationSocket) read() (message string, sender int, err error) {
 		dataSize, controlSize, _, _, receiveErr = syscall.Recvmsg(int(fd), data, control, 0)
 		return !errors.Is(receiveErr, syscall.EAGAIN)
 	})
-	if err != nil || receiveErr != nil {
+	if err := errors.Join(err, receiveErr); err != nil {
 		return "", 0, err
 	}
 

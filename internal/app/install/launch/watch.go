@@ -119,8 +119,9 @@ func isHanging(hasPassed bool, started, lastSign time.Time) bool {
 		return isSilentFor(maxSilence)
 	}
 
-	// An agent that works ends its trial by itself at the limit, and names the check that it has failed.
-	return isSilentFor(trialSilence) || time.Since(started) >= upgrade.TrialLimit+trialSilence
+	// An agent that works ends its trial by itself, and names the check that it has failed.
+	longestTrial := upgrade.TrialLimit + upgrade.TrialTime
+	return isSilentFor(trialSilence) || time.Since(started) >= longestTrial+trialSilence
 }
 
 // hasPassedTrial reports whether the running candidate has stored the end of its trial.

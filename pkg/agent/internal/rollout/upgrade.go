@@ -101,7 +101,7 @@ func (o *observer) upgradeState(
 	whyNone := o.whyNoUpgrades(site)
 	switch {
 	case isRolloutRolledBack(r):
-		return o.returnState(report, digest, whyNone == nil)
+		return o.returnState(site, digest, whyNone == nil)
 	case whyNone != nil:
 		return catalog.ObservedOffline, whyNone
 	case report.GetState() == treev1.Upgrade_STATE_UNSPECIFIED:
@@ -146,7 +146,14 @@ func (o *observer) silentState(g *catalogv1.RolloutGroup, site *treev1.SiteHealt
 }
 
 // returnState is upgradeState for a reachable site after a rollback.
-func (o *observer) returnState(report *treev1.Upgrade, digest string, takesUpgrades bool) (state string, reason *sentence.Sentence) {
+func (o *observer) returnState(site *treev1.SiteHealth, digest string, takesUpgrades bool) (state string, reason *sentence.Sentence) {
+	// An earlier rollout may have given the group the same build.
+	rec, _ := o.snap.Get(upgradeRef)
+	if catalog.ShownBy(rec, site.GetGroup()) == digest {
+		return catalog.ObservedDelivered, nil
+	}
+
+	report := site.GetUpgrade()
 	runningStates := []treev1.Upgrade_State{
 		treev1.Upgrade_STATE_WAITING,
 		treev1.Upgrade_STATE_TRIAL,

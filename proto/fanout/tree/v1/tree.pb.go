@@ -42,11 +42,11 @@ const (
 	Upgrade_STATE_IDLE Upgrade_State = 2
 	// STATE_FETCHING means that the site is fetching the build.
 	Upgrade_STATE_FETCHING Upgrade_State = 3
-	// STATE_STAGED means that the program is verified and on the disk, and may not start yet.
+	// STATE_STAGED means that the site is ready for the build, and may not start it yet.
 	Upgrade_STATE_STAGED Upgrade_State = 4
 	// STATE_WAITING means that the site starts the build when it is its turn.
 	Upgrade_STATE_WAITING Upgrade_State = 5
-	// STATE_TRIAL means that the build has started, and has not passed its trial yet.
+	// STATE_TRIAL means that the build has started, and has neither passed nor failed its trial yet.
 	Upgrade_STATE_TRIAL Upgrade_State = 6
 	// STATE_RUNNING means that the build has passed its trial, and that the site can still go back.
 	Upgrade_STATE_RUNNING Upgrade_State = 7
@@ -7074,7 +7074,9 @@ type Upgrade struct {
 	// keys are the first four bytes of the SHA-256 of each installed key. They only serve for warnings.
 	Keys []uint32 `protobuf:"fixed32,7,rep,packed,name=keys,proto3" json:"keys,omitempty"`
 	// platform is the system and the architecture of the site's program, such as "linux/amd64".
-	Platform      string `protobuf:"bytes,8,opt,name=platform,proto3" json:"platform,omitempty"`
+	Platform string `protobuf:"bytes,8,opt,name=platform,proto3" json:"platform,omitempty"`
+	// repeats means that the site has taken the build back without blaming it, and waits to try it again.
+	Repeats       bool `protobuf:"varint,9,opt,name=repeats,proto3" json:"repeats,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7163,6 +7165,13 @@ func (x *Upgrade) GetPlatform() string {
 		return x.Platform
 	}
 	return ""
+}
+
+func (x *Upgrade) GetRepeats() bool {
+	if x != nil {
+		return x.Repeats
+	}
+	return false
 }
 
 var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
@@ -7761,7 +7770,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"ShownImage\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\tR\x06groups\"\x85\x04\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\"\x9f\x04\n" +
 	"\aUpgrade\x123\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1d.fanout.tree.v1.Upgrade.StateR\x05state\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x18\n" +
@@ -7770,7 +7779,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12'\n" +
 	"\x0fpackage_version\x18\x06 \x01(\tR\x0epackageVersion\x12\x12\n" +
 	"\x04keys\x18\a \x03(\aR\x04keys\x12\x1a\n" +
-	"\bplatform\x18\b \x01(\tR\bplatform\"\xeb\x01\n" +
+	"\bplatform\x18\b \x01(\tR\bplatform\x12\x18\n" +
+	"\arepeats\x18\t \x01(\bR\arepeats\"\xeb\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tSTATE_OFF\x10\x01\x12\x0e\n" +

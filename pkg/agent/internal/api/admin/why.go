@@ -18,7 +18,6 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
@@ -61,7 +60,7 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 
 	// The leader asks this member about its own state. See askMember.
 	if req.GetHere() && peers.Forwarded(ctx) {
-		if ref.Repository == upgraderef.Repository {
+		if isAboutUpgrade(ref, s.Config.Group) {
 			return s.ownFailure(), nil
 		}
 		return &adminv1.WhyResponse{Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}, nil
@@ -184,7 +183,7 @@ func (s *StatusHandlers) whyAtLeader(ctx context.Context, ref catalog.Ref, site,
 		return nil, s.Overview.UnknownSite(view, site, "why "+ref.String())
 	}
 
-	if ref.Repository == upgraderef.Repository {
+	if isAboutUpgrade(ref, siteHealth.GetGroup()) {
 		return s.whyUpgrade(ctx, ref, view, siteHealth, actor), nil
 	}
 

@@ -9,6 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/diagnose"
@@ -20,6 +21,15 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
+
+// isAboutUpgrade reports whether a question about a ref at a site of a group is one about its upgrade. Only the
+// registries of headquarters have the builds, so below it, all tags of their repository are.
+func isAboutUpgrade(ref catalog.Ref, group string) bool {
+	if grouppath.Parent(group) == "" {
+		return upgraderef.Is(ref.Repository, ref.Tag)
+	}
+	return ref.Repository == upgraderef.Repository
+}
 
 // whyUpgrade is whyAtLeader for a build of fanout. The answer comes from the site's report. The site itself adds the
 // last version that it has taken back, with the end of its log, since that is too large for each report.
@@ -37,11 +47,12 @@ func (s *StatusHandlers) whyUpgrade(
 		return resp
 	}
 
-	resp.Ref = ref.String()
+	live := catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag}
+	resp.Ref = live.String()
 	resp.Site = site.GetSite()
 	resp.AsOf = timestamppb.New(s.Env.Now())
 
-	record, _ := s.Node.Catalog().Get(catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.Tag})
+	record, _ := s.Node.Catalog().Get(live)
 	state := s.Overview.UpgradeAt(site, record)
 	resp.Digest = state.GetWant()
 	resp.Revision = record.GetRevision()

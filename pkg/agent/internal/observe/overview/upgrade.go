@@ -63,14 +63,22 @@ func (o *Overview) explainUpgrade(site *treev1.SiteHealth, rec *catalogv1.Record
 		if report.GetRevision() < rec.GetRevision() {
 			return states.Waiting, sentence.New("lacks-record", "has not received the record yet"), nil
 		}
+		mustReturn := report.GetState() == treev1.Upgrade_STATE_RUNNING && report.GetDigest() != catalog.ShownBy(rec, site.GetGroup())
+		if mustReturn {
+			return states.Waiting, reason, nil
+		}
 		return states.Delivered, reason, nil
 	case treev1.Upgrade_STATE_STAGED:
 		return states.Held, reason, nil
 	case treev1.Upgrade_STATE_FETCHING, treev1.Upgrade_STATE_TRIAL:
 		return states.Delivering, reason, nil
 	case treev1.Upgrade_STATE_REFUSED, treev1.Upgrade_STATE_TAKEN_BACK:
+		if report.GetDigest() == catalog.TagDigest(rec) {
+			return states.Failed, reason, sentence.New("fix-final-failed", "promote a newer build, or fix the cause and promote this one again")
+		}
 		return states.Failed, reason, sentence.New("fix-upgrade-failed",
-			"roll the upgrade back with fanoutctl rollout rollback %s, or fix the cause and retry the group", upgraderef.Repository)
+			"roll the upgrade back with fanoutctl rollout rollback %s, or fix the cause and retry the group or promote again",
+			upgraderef.Repository)
 	}
 	return states.Waiting, reason, nil
 }

@@ -170,7 +170,7 @@ func (pl *Planner) hasBaseAbove(site *treev1.SiteHealth, sitesByGroup map[string
 	return false
 }
 
-// whyNotUpgraded returns why a site will not take a build, or "" if it should.
+// whyNotUpgraded returns why a site will not take a build, or "" if it should. takesUpgrades is false if it takes none at all.
 func (pl *Planner) whyNotUpgraded(site *treev1.SiteHealth, build *upgrade.Build) (takesUpgrades bool, reason string) {
 	if why := rollout.WhyNoUpgrades(site, pl.Overview.Subscribes(site.GetGroup(), upgraderef.Repository)); why != nil {
 		return false, why.GetText() + "; its group counts as offline"

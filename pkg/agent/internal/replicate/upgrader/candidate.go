@@ -29,7 +29,9 @@ type trialProgress struct {
 // stepAsCandidate runs the trial, goes back after a rollback, and notes when the upgrade is final.
 func (u *Upgrader) stepAsCandidate(ctx context.Context, o order, candidate *upgrade.Candidate) *treev1.Upgrade {
 	build := &candidate.Installed
-	if o.isKnown && o.assigned != build.Digest && !o.isFrozen {
+	isFinal := u.isFinal(ctx, o, build)
+	mustReturn := o.isKnown && o.assigned != build.Digest && !isFinal
+	if mustReturn && !o.isFrozen {
 		return u.returnInTurn(build)
 	}
 	u.returningSince = time.Time{}
@@ -40,8 +42,12 @@ func (u *Upgrader) stepAsCandidate(ctx context.Context, o order, candidate *upgr
 		}
 	}
 
-	if o.isKnown && o.final == build.Digest {
+	if isFinal {
 		return u.makeFinal(build)
+	}
+	if mustReturn {
+		reason := sentence.New("upgrade-frozen-return", "it keeps version %s, since its group is frozen", build.Version)
+		return reportOf(treev1.Upgrade_STATE_RUNNING, build, reason)
 	}
 	if u.failsToAttach(ctx) {
 		return u.takeBack(build, upgrade.CheckParent, false /* hasWorked */)
@@ -53,6 +59,22 @@ func (u *Upgrader) stepAsCandidate(ctx context.Context, o order, candidate *upgr
 		return &treev1.Upgrade{State: treev1.Upgrade_STATE_STAGED, Digest: o.upcoming}
 	}
 	return reportOf(treev1.Upgrade_STATE_RUNNING, build, nil /* reason */)
+}
+
+// isFinal reports whether the site must no longer go back from its candidate. That is also so if the site was offline
+// until a newer build became final, since all that it could go back to is older still.
+func (u *Upgrader) isFinal(ctx context.Context, o order, candidate *upgrade.Installed) bool {
+	if o.final == candidate.Digest {
+		return true
+	}
+
+	floor := u.Dir.State().Final
+	isFloorFinal := o.final == "" || (floor != nil && floor.Digest == o.final)
+	if isFloorFinal || o.assigned == candidate.Digest {
+		return false
+	}
+	final, _ := u.load(ctx, o, o.final) // A rollback must not depend on that manifest.
+	return upgrade.IsNewer(final.version(), candidate.Version)
 }
 
 // runTrial checks the candidate. It returns nil once that has passed its trial.
@@ -70,7 +92,7 @@ func (u *Upgrader) runTrial(ctx context.Context, candidate *upgrade.Candidate) *
 	case failed != "":
 		return reportOf(treev1.Upgrade_STATE_TRIAL, build,
 			sentence.New("upgrade-trial-waits", "it is in its trial, and %s", upgrade.DescribeCheck(failed)))
-	case time.Since(u.trial.worksSince) < upgrade.TrialTime && !isOverdue:
+	case time.Since(u.trial.worksSince) < upgrade.TrialTime:
 		return reportOf(treev1.Upgrade_STATE_TRIAL, build, nil /* reason */)
 	}
 
@@ -113,7 +135,7 @@ func (u *Upgrader) returnInTurn(build *upgrade.Installed) *treev1.Upgrade {
 	if u.returningSince.IsZero() {
 		u.returningSince = time.Now()
 	}
-	if u.isMyTurn() || time.Since(u.returningSince) >= maxReturnWait {
+	if u.Node.HasUpgradeTurn() || time.Since(u.returningSince) >= maxReturnWait {
 		u.leave(func(s *upgrade.State) { s.Next.Phase = upgrade.Staged })
 	}
 	return reportOf(treev1.Upgrade_STATE_RETURNING, build, nil /* reason */)

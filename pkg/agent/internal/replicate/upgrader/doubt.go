@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -22,7 +23,12 @@ func (u *Upgrader) resolveDoubt(ctx context.Context, failure *upgrade.Failure) *
 		return nil
 	}
 
-	inDoubt := &treev1.Upgrade{State: treev1.Upgrade_STATE_TRIAL, Digest: failure.Digest, Version: failure.Version}
+	inDoubt := &treev1.Upgrade{
+		State:   treev1.Upgrade_STATE_TRIAL,
+		Digest:  failure.Digest,
+		Version: failure.Version,
+		Reason:  sentence.New("upgrade-in-doubt", "it has taken version %s back, and checks whether an outage is to blame", failure.Version),
+	}
 	isInTime := time.Since(u.Machine.Started) < doubtTime
 	if isInTime && !u.passes(ctx, failure.Check) {
 		return inDoubt

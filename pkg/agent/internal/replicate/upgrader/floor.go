@@ -2,6 +2,7 @@ package upgrader
 
 import (
 	"context"
+	"reflect"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/feature"
@@ -46,6 +47,9 @@ func (u *Upgrader) stepAsFloor(ctx context.Context, o order) *treev1.Upgrade {
 		return set(treev1.Upgrade_STATE_IDLE, nil /* reason */)
 	case build.invalid != nil:
 		return set(treev1.Upgrade_STATE_REFUSED, refusedBecause(build.invalid))
+	case build.digest != o.final && u.isOtherProgramOfSameVersion(build):
+		reason := sentence.New("upgrade-same-version", "the site runs another program as version %s, so the build needs a higher one", u.Version)
+		return set(treev1.Upgrade_STATE_REFUSED, refused(reason))
 	case !upgrade.IsNewer(build.Version, u.Version):
 		u.renewFinalSignature(build)
 		return set(treev1.Upgrade_STATE_CURRENT, u.whyNotNeeded(build))
@@ -71,6 +75,17 @@ func (u *Upgrader) stepAsFloor(ctx context.Context, o order) *treev1.Upgrade {
 	return report
 }
 
+// isOtherProgramOfSameVersion reports whether a build was made again without a new version, for example with a fixed
+// Go. The site would never start it, so it must not count as installed.
+func (u *Upgrader) isOtherProgramOfSameVersion(build loadedBuild) bool {
+	if upgrade.IsNewer(build.Version, u.Version) || upgrade.IsNewer(u.Version, build.Version) {
+		return false
+	}
+	program, hasProgram := build.Programs[u.Machine.Platform]
+	running := u.Content.Local.Programs.Floor()
+	return hasProgram && running.Size > 0 && running != program
+}
+
 // advance takes the next step towards a verified build.
 func (u *Upgrader) advance(ctx context.Context, o order, build *upgrade.Installed) *treev1.Upgrade {
 	if u.Dir.State().Next == nil {
@@ -92,7 +107,11 @@ func (u *Upgrader) advance(ctx context.Context, o order, build *upgrade.Installe
 		}
 		u.checked = build.Digest
 	}
-	return u.switchInTurn(ctx, o, build)
+
+	state := u.Dir.State()
+	report := u.switchInTurn(ctx, o, build)
+	report.Repeats = state.Next.Trials > 0 && state.Failure != nil && state.Failure.Digest == build.Digest
+	return report
 }
 
 // checkProgram verifies the staged file, and lets it check the configuration. It returns nil if all is well.
@@ -114,7 +133,7 @@ func (u *Upgrader) checkProgram(ctx context.Context, build *upgrade.Installed) *
 
 // switchInTurn begins the trial of a staged build if this member may stop now.
 func (u *Upgrader) switchInTurn(ctx context.Context, o order, build *upgrade.Installed) *treev1.Upgrade {
-	if !u.isMyTurn() {
+	if !u.Node.HasUpgradeTurn() {
 		return reportOf(treev1.Upgrade_STATE_WAITING, build, waitsForTurn)
 	}
 	// Without its parent, the group would miss a rollback, and the trial could not test the link.
@@ -129,7 +148,7 @@ func (u *Upgrader) switchInTurn(ctx context.Context, o order, build *upgrade.Ins
 	checks := u.passedChecks(ctx)
 
 	// These steps take time, in which another member may have failed.
-	if !u.isMyTurn() || u.currentOrder() != o || ctx.Err() != nil {
+	if !u.Node.HasUpgradeTurn() || u.currentOrder() != o || ctx.Err() != nil {
 		return reportOf(treev1.Upgrade_STATE_WAITING, build, waitsForTurn)
 	}
 
@@ -153,14 +172,15 @@ func (u *Upgrader) switchInTurn(ctx context.Context, o order, build *upgrade.Ins
 
 var waitsForTurn = sentence.New("upgrade-waits-for-turn", "it waits until all other members are ready, and it is its turn")
 
-func (u *Upgrader) isMyTurn() bool { return u.Node.HasUpgradeTurn() }
-
 // forgetAllBut removes the candidate unless it is the given build. It also allows a failed build again if the group
 // no longer has it from the same rollout.
 func (u *Upgrader) forgetAllBut(digest string, o order) {
 	state := u.Dir.State()
-	if next := state.Next; next != nil && (next.Digest != digest || !upgrade.IsNewer(next.Version, u.Version)) {
-		u.dropCandidate()
+	if next := state.Next; next != nil {
+		isWanted := next.Digest == digest && upgrade.IsNewer(next.Version, u.Version)
+		if !isWanted {
+			u.dropCandidate()
+		}
 	}
 
 	failure := state.Failure
@@ -198,14 +218,15 @@ func (u *Upgrader) update(change func(*upgrade.State)) (isStored bool) {
 	return err == nil
 }
 
-// renewFinalSignature takes the signatures of a build that has the final program, if the stored ones no longer verify.
-// So headquarters can repair a machine whose key was replaced.
+// renewFinalSignature takes the signatures of a build that has the final program, if they verify. So the key that
+// has first signed that program can be removed.
 func (u *Upgrader) renewFinalSignature(build loadedBuild) {
-	if u.finalProblem.Load() == nil {
+	final := u.Dir.State().Final
+	if final == nil || reflect.DeepEqual(final.Signed, build.Signed) {
 		return
 	}
 
-	renewed := *u.Dir.State().Final
+	renewed := *final
 	renewed.Signed = build.Signed
 	if renewed.VerifySignature(u.Machine.Platform, u.keys) == nil {
 		u.update(func(s *upgrade.State) { s.Final = &renewed })

@@ -57,7 +57,8 @@ func (u *Upgrader) whileWanted(ctx context.Context, o order, fetch func(context.
 		defer stop()
 		for {
 			now := u.currentOrder()
-			if now.isKnown && (now.upcoming != o.upcoming || now.final != o.final) {
+			hasOtherBuilds := now.upcoming != o.upcoming || now.final != o.final
+			if now.isKnown && hasOtherBuilds {
 				cancel()
 			}
 			select {
