@@ -137,7 +137,14 @@ func (c *cable) connect(h *host) {
 
 // systemdHost adds a host that has booted the real systemd, and has no fanout.
 func (c *cable) systemdHost(name string) *host {
-	t := c.t
+	c.t.Helper()
+	h := bootSystemd(c.t, name)
+	c.connect(h)
+	return h
+}
+
+// bootSystemd returns a host that has booted the real systemd, and has no network yet.
+func bootSystemd(t *testing.T, name string) *host {
 	t.Helper()
 	var errs bytes.Buffer
 	cmd := exec.Command("bash", "testdata/systemd-host.sh")
@@ -169,7 +176,6 @@ func (c *cable) systemdHost(name string) *host {
 			t.Errorf("removing %s: %v: %s", name, err, &errs)
 		}
 	})
-	c.connect(h)
 	h.waitOutput("systemctl is-active systemd-journald", "^active")
 	return h
 }
