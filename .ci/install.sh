@@ -43,6 +43,7 @@ if is_selected long; then
 	need chromium
 	need ansible-playbook ansible-core
 	need /lib/systemd/systemd systemd
+	need nft nftables
 	need sudo
 	need htpasswd apache2-utils
 	need openssl
