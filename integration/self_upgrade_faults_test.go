@@ -219,7 +219,7 @@ func (h *host) killAtEachStep() chan string {
 	killed := make(chan string, len(switchSteps))
 	remaining := slices.Clone(switchSteps)
 	repeat(h.t, 10*time.Millisecond, func() {
-		if len(remaining) == 0 || !remaining[0].isReached(h.upgradeState().Next) {
+		if len(remaining) == 0 || !remaining[0].isReached(h.upgradeState().Candidate) {
 			return
 		}
 

@@ -209,7 +209,7 @@ func (u *upgradeTree) pushBuild(version, manifest string, blobs ...[]byte) {
 			u.t.Fatal(err)
 		}
 	}
-	if err := remote.Put(tag, raw{content: manifest, mediaType: selfupgrade.ManifestType}, transport); err != nil {
+	if err := remote.Put(tag, raw{content: manifest, mediaType: types.OCIManifestSchema1}, transport); err != nil {
 		u.t.Fatal(err)
 	}
 }
@@ -379,7 +379,7 @@ func (h *host) upgradeState() (state selfupgrade.State) {
 
 // candidatePhase returns the phase of the host's candidate, or "" if it has none.
 func (h *host) candidatePhase() selfupgrade.Phase {
-	if next := h.upgradeState().Next; next != nil {
+	if next := h.upgradeState().Candidate; next != nil {
 		return next.Phase
 	}
 	return ""
@@ -434,7 +434,7 @@ func (u *upgradeTree) requireStoppedAtCanary() {
 	}
 
 	for _, h := range u.sites() {
-		if next := h.upgradeState().Next; h != u.city && next != nil && next.Trials > 0 {
+		if next := h.upgradeState().Candidate; h != u.city && next != nil && next.Trials > 0 {
 			u.t.Errorf("%s has tried the build, too", h.name)
 		}
 	}

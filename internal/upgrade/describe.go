@@ -29,7 +29,7 @@ func Explain(report *treev1.Upgrade) *sentence.Sentence {
 	case treev1.Upgrade_STATE_FETCHING:
 		return sentence.New("upgrade-fetching", "it is fetching the build")
 	case treev1.Upgrade_STATE_STAGED:
-		return sentence.New("upgrade-staged", "it has the build, and waits for its wave")
+		return sentence.New("upgrade-staged", "it has the build, and waits for a rollout to reach its group")
 	case treev1.Upgrade_STATE_TRIAL:
 		return sentence.New("upgrade-trial", "version %s is in its trial", version)
 	case treev1.Upgrade_STATE_RUNNING:
@@ -45,7 +45,7 @@ func Explain(report *treev1.Upgrade) *sentence.Sentence {
 // Describe says why a build was taken back.
 func Describe(failure *Failure) *sentence.Sentence {
 	var what *sentence.Sentence
-	switch failure.Fault {
+	switch failure.Kind {
 	case Crashed:
 		what = sentence.New("upgrade-crashed", "it crashed")
 	case Hung:

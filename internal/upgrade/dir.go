@@ -87,7 +87,7 @@ func (d *Dir) Leave(change func(*State)) error {
 		return nil
 	}
 
-	if removeErr := os.Remove(d.Path(d.State().Next.Program)); removeErr != nil {
+	if removeErr := os.Remove(d.Path(d.State().Candidate.Program)); removeErr != nil {
 		return errors.Join(err, removeErr)
 	}
 	_ = d.Update(change) // Without the state, only the reason is lost.
@@ -182,8 +182,8 @@ func (d *Dir) Prune() error {
 	if state.Final != nil {
 		keep[filepath.Dir(d.Path(state.Final.Program))] = true
 	}
-	if state.Next != nil {
-		keep[filepath.Dir(d.Path(state.Next.Program))] = true
+	if state.Candidate != nil {
+		keep[filepath.Dir(d.Path(state.Candidate.Program))] = true
 	}
 
 	entries, err := os.ReadDir(d.path)

@@ -28,8 +28,8 @@ type Machine struct {
 
 	// Keys reads the installed keys. It returns ErrNoKey if there is no file of keys.
 	Keys func() (Keys, error)
-	// Check runs a program only to confirm its version, and to check the site's configuration.
-	Check func(ctx context.Context, path, version string) error
+	// CheckProgram runs a program only to confirm its version, and to check the site's configuration.
+	CheckProgram func(ctx context.Context, path, version string) error
 	// Restart stops the agent in order, so that the launcher chooses again. It does not wait for that.
 	Restart func()
 }

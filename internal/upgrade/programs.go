@@ -28,8 +28,8 @@ func (p *Programs) Find(digest string) (path string, size int64) {
 
 	state := p.Dir.State()
 	switch {
-	case state.Next != nil && state.Next.Program.Digest == digest:
-		return p.Dir.Path(state.Next.Program), state.Next.Program.Size
+	case state.Candidate != nil && state.Candidate.Program.Digest == digest:
+		return p.Dir.Path(state.Candidate.Program), state.Candidate.Program.Size
 	case state.Final != nil && state.Final.Program.Digest == digest:
 		return p.Dir.Path(state.Final.Program), state.Final.Program.Size
 	}

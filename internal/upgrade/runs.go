@@ -14,17 +14,17 @@ const (
 // BeforeStart counts a start of the candidate, or takes the candidate back. verifyErr is the result of its
 // verification. After an error, the candidate must not start, since nothing would limit its attempts.
 func (d *Dir) BeforeStart(now time.Time, verifyErr error) (mayStart bool, err error) {
-	candidate := d.State().Next
+	candidate := d.State().Candidate
 	switch {
 	case verifyErr != nil:
-		return false, d.takeBack(Failure{At: now, Fault: Unverified, Detail: verifyErr.Error()})
+		return false, d.takeBack(Failure{At: now, Kind: Unverified, Detail: verifyErr.Error()})
 	case candidate.Phase != Trial:
 		return true, nil
 	case candidate.Starts >= maxStarts:
-		return false, d.takeBack(Failure{At: now, Fault: Interrupted})
+		return false, d.takeBack(Failure{At: now, Kind: Interrupted})
 	}
 
-	err = d.Update(func(s *State) { s.Next.Starts++ })
+	err = d.Update(func(s *State) { s.Candidate.Starts++ })
 	return err == nil, err
 }
 
@@ -32,8 +32,8 @@ func (d *Dir) BeforeStart(now time.Time, verifyErr error) (mayStart bool, err er
 type End struct {
 	// IsOrderly means that somebody has stopped the service. The other fields then do not count.
 	IsOrderly bool
-	// Fault is Crashed or Hung. It does not count if the agent has ended in order to switch its version.
-	Fault  Fault
+	// Kind is Crashed or Hung. It does not count if the agent has ended in order to switch its version.
+	Kind   FailureKind
 	Detail string
 	Log    []string
 }
@@ -41,7 +41,7 @@ type End struct {
 // AfterEnd stores what follows from the end of a run of the build with the given digest.
 func (d *Dir) AfterEnd(now time.Time, digest string, end End) error {
 	state := d.State()
-	candidate := state.Next
+	candidate := state.Candidate
 	if !candidate.IsActive() || candidate.Digest != digest {
 		// The agent has made its own decision. Only the launcher has its log.
 		if failure := state.Failure; failure != nil && failure.Digest == digest && failure.InDoubt {
@@ -50,15 +50,15 @@ func (d *Dir) AfterEnd(now time.Time, digest string, end End) error {
 		return nil
 	}
 
-	failure := Failure{At: now, Fault: end.Fault, Detail: end.Detail, Log: end.Log}
-	if end.Fault == Hung {
+	failure := Failure{At: now, Kind: end.Kind, Detail: end.Detail, Log: end.Log}
+	if end.Kind == Hung {
 		// A disk that is full or hangs would stop the previous version, too.
 		failure.Check = CheckGroup
 	}
 
 	switch {
 	case end.IsOrderly && candidate.Phase == Trial:
-		return d.Update(func(s *State) { s.Next.Starts-- })
+		return d.Update(func(s *State) { s.Candidate.Starts-- })
 	case end.IsOrderly:
 		return nil
 	case candidate.Phase == Trial, candidate.Crashes+1 >= maxCrashes:
@@ -66,7 +66,7 @@ func (d *Dir) AfterEnd(now time.Time, digest string, end End) error {
 	}
 
 	// A crash that can't be counted could repeat for ever.
-	if err := d.Update(func(s *State) { s.Next.Crashes++ }); err != nil {
+	if err := d.Update(func(s *State) { s.Candidate.Crashes++ }); err != nil {
 		return d.takeBack(failure)
 	}
 	return nil

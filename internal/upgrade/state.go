@@ -11,8 +11,8 @@ import (
 type State struct {
 	// Final is the newest build that has become final here. No older program may run. It may be nil.
 	Final *Installed `json:"final,omitempty"`
-	// Next is the one build that is on the disk and not final. It may be nil.
-	Next *Candidate `json:"next,omitempty"`
+	// Candidate is the one build that is on the disk and not final. It may be nil.
+	Candidate *Candidate `json:"candidate,omitempty"`
 	// Failure is the last build that was taken back. It may be nil.
 	Failure *Failure `json:"failure,omitempty"`
 }
@@ -76,20 +76,20 @@ const (
 	CheckRegistry Check = "registry"
 )
 
-// Fault says why a build was taken back.
-type Fault string
+// FailureKind says why a build was taken back.
+type FailureKind string
 
 const (
 	// Crashed means that the program has ended by itself, or could not be started.
-	Crashed Fault = "crashed"
+	Crashed FailureKind = "crashed"
 	// Hung means that the program has stopped answering, or has never become ready.
-	Hung Fault = "hung"
+	Hung FailureKind = "hung"
 	// Interrupted means that the machine or the service was killed again and again during the trial.
-	Interrupted Fault = "interrupted"
+	Interrupted FailureKind = "interrupted"
 	// Unverified means that the program or its signature was not valid at a start.
-	Unverified Fault = "unverified"
+	Unverified FailureKind = "unverified"
 	// FailedCheck means that the agent ran, and did not pass Failure.Check in time.
-	FailedCheck Fault = "failed-check"
+	FailedCheck FailureKind = "failed-check"
 )
 
 // Failure describes a build that was taken back.
@@ -99,7 +99,7 @@ type Failure struct {
 	Rollout string    `json:"rollout,omitempty"`
 	At      time.Time `json:"at"`
 
-	Fault Fault `json:"fault"`
+	Kind FailureKind `json:"kind"`
 	// Detail is an error or an exit status. It may be empty.
 	Detail string `json:"detail,omitempty"`
 	// Log has the last lines that the program has written.
@@ -115,23 +115,23 @@ type Failure struct {
 	Cleared bool `json:"cleared,omitempty"`
 }
 
-// TakeBack makes the previous version the one that runs. failure needs only the fields that describe the fault.
+// TakeBack makes the previous version the one that runs. failure needs only the fields that say what has happened.
 func (s *State) TakeBack(failure Failure) {
-	failure.Digest = s.Next.Digest
-	failure.Version = s.Next.Version
-	failure.Rollout = s.Next.Rollout
+	failure.Digest = s.Candidate.Digest
+	failure.Version = s.Candidate.Version
+	failure.Rollout = s.Candidate.Rollout
 	failure.InDoubt = failure.Check != ""
 
 	s.Failure = &failure
-	s.Next.Phase = Staged
+	s.Candidate.Phase = Staged
 }
 
 // Choose returns the build that should run, or nil for the package. The package wins against each build that is
 // not newer.
 func (s State) Choose(packageVersion string) *Installed {
 	floor := s.Floor(packageVersion)
-	if s.Next.IsActive() && IsNewer(s.Next.Version, floor) {
-		return &s.Next.Installed
+	if s.Candidate.IsActive() && IsNewer(s.Candidate.Version, floor) {
+		return &s.Candidate.Installed
 	}
 	if floor != packageVersion {
 		return s.Final
@@ -149,12 +149,12 @@ func (s State) Floor(packageVersion string) string {
 
 // IsCandidate reports whether a result of Choose is not final.
 func (s State) IsCandidate(chosen *Installed) bool {
-	return chosen != nil && s.Next != nil && chosen.Digest == s.Next.Digest
+	return chosen != nil && s.Candidate != nil && chosen.Digest == s.Candidate.Digest
 }
 
 // clone returns a copy whose fields, and those of its parts, can be set. The slices are shared.
 func (s State) clone() State {
-	return State{Final: copyOf(s.Final), Next: copyOf(s.Next), Failure: copyOf(s.Failure)}
+	return State{Final: copyOf(s.Final), Candidate: copyOf(s.Candidate), Failure: copyOf(s.Failure)}
 }
 
 func copyOf[T any](value *T) *T {

@@ -47,7 +47,7 @@ type fleet struct {
 	starts []string
 	// misbehave is called before each start of a version, and may change its surroundings. If it returns a fault,
 	// the agent does not start.
-	misbehave func(site, version string, e *env.Env) upgrade.Fault
+	misbehave func(site, version string, e *env.Env) upgrade.FailureKind
 }
 
 // machine runs the agents of one site, as the packaged program does.
@@ -151,7 +151,7 @@ func (m *machine) launchOnce(ctx context.Context, e env.Env) error {
 		ConfigFile:     m.String(),
 		LookupEnv:      os.LookupEnv,
 		Keys:           m.installedKeys,
-		Check:          func(context.Context, string, string) error { return nil },
+		CheckProgram:   func(context.Context, string, string) error { return nil },
 		Restart:        restart,
 	}
 
@@ -182,11 +182,11 @@ func (m *machine) launchOnce(ctx context.Context, e env.Env) error {
 	if dir, err = upgrade.OpenDir(m.dataPath("")); err != nil {
 		return err
 	}
-	return dir.AfterEnd(time.Now(), chosen.Digest, upgrade.End{Fault: fault, Log: []string{"the last words of " + chosen.Version}})
+	return dir.AfterEnd(time.Now(), chosen.Digest, upgrade.End{Kind: fault, Log: []string{"the last words of " + chosen.Version}})
 }
 
 // runVersion runs an agent until ctx ends, unless the test lets that version fail.
-func (m *machine) runVersion(ctx context.Context, version string, e *env.Env) (upgrade.Fault, error) {
+func (m *machine) runVersion(ctx context.Context, version string, e *env.Env) (upgrade.FailureKind, error) {
 	f := m.fleet
 	f.mu.Lock()
 	f.starts = append(f.starts, m.name+" "+version)
@@ -239,14 +239,14 @@ func (m *machine) state() upgrade.State {
 func (m *machine) waitPhase(phase upgrade.Phase) {
 	m.t.Helper()
 	within(m.t, upgradeTime, fmt.Sprint(m.name, " is ", phase), func() error {
-		if next := m.state().Next; next == nil || next.Phase != phase {
+		if next := m.state().Candidate; next == nil || next.Phase != phase {
 			return fmt.Errorf("it has %+v", next)
 		}
 		return nil
 	})
 }
 
-func (f *fleet) setMisbehavior(misbehave func(site, version string, e *env.Env) upgrade.Fault) {
+func (f *fleet) setMisbehavior(misbehave func(site, version string, e *env.Env) upgrade.FailureKind) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.misbehave = misbehave

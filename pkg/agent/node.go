@@ -110,7 +110,7 @@ func (a *Agent) levelLimit() uint32 {
 	}
 
 	// Until its upgrade is final, the previous version must be able to open all that this one stores.
-	candidate := a.versions.State().Next
+	candidate := a.versions.State().Candidate
 	if candidate == nil || candidate.Digest != a.env.Launcher.Running {
 		return configured
 	}

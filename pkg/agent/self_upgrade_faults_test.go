@@ -41,7 +41,7 @@ func upgradeWithFaults(t *testing.T, random *rand.Rand) {
 		pause(2 * time.Minute)
 		if random.IntN(2) == 0 {
 			m := f.machines[all[random.IntN(len(all))]]
-			t.Logf("%s loses its power, and runs a candidate: %v", m.name, m.state().Next.IsActive())
+			t.Logf("%s loses its power, and runs a candidate: %v", m.name, m.state().Candidate.IsActive())
 			m.kill()
 			pause(90 * time.Second)
 			m.powerOn()

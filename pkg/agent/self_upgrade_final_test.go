@@ -17,7 +17,7 @@ import (
 
 // crashOnlyAt lets a version crash at one site.
 func (f *fleet) crashOnlyAt(site, version string) {
-	f.setMisbehavior(func(startsAt, starts string, _ *env.Env) upgrade.Fault {
+	f.setMisbehavior(func(startsAt, starts string, _ *env.Env) upgrade.FailureKind {
 		if startsAt == site && starts == version {
 			return upgrade.Crashed
 		}
@@ -122,4 +122,33 @@ func testSelfUpgradeFrozenAfterRollback(t *testing.T) {
 	must(t, checkContains(why.GetState(), "waiting"))
 
 	f.waitVersion(packagedVersion, "sz-a")
+}
+
+// TestSelfUpgrade_PromotedAgainAfterTakeBack: a site that takes a build back after its rollout has ended can try again.
+func TestSelfUpgrade_PromotedAgainAfterTakeBack(t *testing.T) {
+	for _, isFinal := range []bool{false, true} {
+		subtestInWorld(t, fmt.Sprint("final: ", isFinal), func(t *testing.T) {
+			f := startFleet(t, hqAndCity())
+			p := f.upgradeTo("1.1.0", "hq/sz")
+			f.waitRollout(p, catalog.RolloutSucceeded)
+			f.crashOnlyAt("sz-a", "1.1.0")
+			f.machines["sz-a"].stop()
+			f.machines["sz-a"].powerOn()
+			f.waitWhy("sz-a", "was taken back")
+			if isFinal {
+				p.steer(catalog.SteerFinalize)
+			}
+
+			// The cause is still there at first.
+			p = f.promote("1.1.0", wavesOf("hq/sz")...)
+			must(t, checkContains(f.waitRollout(p, catalog.RolloutPaused).GetReason(), "sz-a", "crashed"))
+
+			f.setMisbehavior(nil)
+			_, err := f.hq.admin.SteerRollout(t.Context(), &adminv1.SteerRolloutRequest{Id: p.id, Verb: catalog.SteerRetry, Group: "hq/sz"})
+			must(t, err)
+			p.steer(catalog.SteerResume)
+			f.waitRollout(p, catalog.RolloutSucceeded)
+			f.waitVersion("1.1.0", "sz-a")
+		})
+	}
 }

@@ -98,7 +98,7 @@ func testSelfUpgrade(t *testing.T) {
 	f.waitSlowly("headquarters switches", func() error {
 		inTrial := 0
 		for _, name := range cityLinks {
-			if next := f.machines[name].state().Next; next != nil && next.Phase == upgrade.Trial {
+			if next := f.machines[name].state().Candidate; next != nil && next.Phase == upgrade.Trial {
 				inTrial++
 			}
 		}
@@ -167,7 +167,7 @@ func cutOffFrom(e *env.Env, other *site) {
 func TestSelfUpgrade_BadBuildStopsAtOneMember(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		fault  upgrade.Fault
+		fault  upgrade.FailureKind
 		want   string
 		trials int
 	}{
@@ -177,7 +177,7 @@ func TestSelfUpgrade_BadBuildStopsAtOneMember(t *testing.T) {
 	} {
 		subtestInWorld(t, tt.name, func(t *testing.T) {
 			f := startFleet(t, hqAndThree())
-			f.setMisbehavior(func(_, version string, e *env.Env) upgrade.Fault {
+			f.setMisbehavior(func(_, version string, e *env.Env) upgrade.FailureKind {
 				if version != "1.1.0" {
 					return ""
 				}
@@ -208,8 +208,8 @@ func TestSelfUpgrade_Retry(t *testing.T) { inWorld(t, testSelfUpgradeRetry) }
 
 func testSelfUpgradeRetry(t *testing.T) {
 	f := startFleet(t, hqAndCity())
-	f.setMisbehavior(func(_, version string, _ *env.Env) upgrade.Fault {
-		return map[string]upgrade.Fault{"1.1.0": upgrade.Crashed}[version]
+	f.setMisbehavior(func(_, version string, _ *env.Env) upgrade.FailureKind {
+		return map[string]upgrade.FailureKind{"1.1.0": upgrade.Crashed}[version]
 	})
 	p := f.upgradeTo("1.1.0", "hq/sz")
 	f.waitRollout(p, catalog.RolloutPaused)
@@ -299,6 +299,26 @@ func testSelfUpgradeSilentCity(t *testing.T) {
 	// After the power cut, the trial begins again.
 	city.powerOn()
 	city.waitPhase(upgrade.Passed)
+}
+
+// TestSelfUpgrade_SilentLateCity: a city that starts its trial after its wave, and falls silent, stops the upgrade, too.
+func TestSelfUpgrade_SilentLateCity(t *testing.T) { inWorld(t, testSelfUpgradeSilentLateCity) }
+
+func testSelfUpgradeSilentLateCity(t *testing.T) {
+	f := startFleet(t, append(hqAndCity(), spec{name: "hn-a", group: "hq/hn"}))
+	late := f.machines["hn-a"]
+	late.stop()
+	time.Sleep(3 * time.Minute)
+	f.pushBuild("1.1.0", f.key)
+	p := f.promote("1.1.0", "{name: cities, groups: [hq/sz, hq/hn], soak: 5m, deadline: 10m}", "{name: last, groups: [hq]}")
+	f.machines["sz-a"].waitPhase(upgrade.Passed)
+
+	time.Sleep(time.Minute)
+	late.powerOn()
+	f.waitVersion("1.1.0", "hn-a")
+	late.kill()
+	must(t, checkContains(f.waitRollout(p, catalog.RolloutPaused).GetReason(), "hn-a", "silent"))
+	f.requireStarts("1.1.0", "sz-a", "hn-a")
 }
 
 func TestSelfUpgrade_HarborThatIsDown(t *testing.T) { inWorld(t, testSelfUpgradeHarborDown) }
@@ -458,7 +478,7 @@ func testSelfUpgradeNewerPackage(t *testing.T) {
 	city.powerOn()
 	f.waitVersion("1.2.0", "sz-a")
 	f.waitWhy("sz-a", "older than version 1.2.0")
-	if next := city.state().Next; next != nil {
+	if next := city.state().Candidate; next != nil {
 		t.Errorf("the city keeps %s", next.Version)
 	}
 }
@@ -491,7 +511,7 @@ func testSelfUpgradeBudget(t *testing.T) {
 	p := f.upgradeTo("1.1.0", "hq/sz")
 	p.waitGroupPhase("hq/sz", catalog.GroupStaging, "waits for a budget")
 	time.Sleep(upgrade.TrialLimit)
-	if next := f.machines["sz-a"].state().Next; next != nil {
+	if next := f.machines["sz-a"].state().Candidate; next != nil {
 		t.Fatalf("the build has crossed a stopped link")
 	}
 }

@@ -147,6 +147,8 @@ func (a *advancer) applyTransition() (anyChanged bool) {
 		return a.failOverdue() || groupsChanged
 	case Ended(a.rollout):
 		return groupsChanged
+	case a.failOverdueLateGroups():
+		return true
 	case int(a.rollout.Wave) >= len(a.rollout.Waves):
 		return a.finish() || groupsChanged
 	}
@@ -180,7 +182,7 @@ func (a *advancer) finish() (changed bool) {
 		if a.failEarlierWave() {
 			return true
 		}
-		if !a.releaseToDeferred() {
+		if len(a.groupsUpgradedLate()) > 0 || !a.releaseToDeferred() {
 			return false
 		}
 	}
@@ -206,7 +208,7 @@ func (a *advancer) openWave(wave *catalogv1.RolloutWave, plan *catalogv1.Wave) (
 	if plan.Window != nil && !a.isInWindow() {
 		return a.setWavePhase(wave, WaveAwaitingWindow)
 	}
-	if a.isInDoubt() {
+	if a.isInDoubt() || len(a.groupsUpgradedLate()) > 0 {
 		return a.setWavePhase(wave, WavePending)
 	}
 

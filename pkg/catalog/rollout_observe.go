@@ -190,7 +190,7 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, blocker cat
 		return r.GetPhase() == RolloutRollingBack
 	case GroupRunning:
 		mustBecomeHealthy := isCurrent && running.AwaitsHealth(r, g)
-		return isWaveRunning || mustBecomeHealthy
+		return isWaveRunning || mustBecomeHealthy || isUpgradedLate(r, g)
 	case GroupStaging:
 		return isWaveRunning && r.GetPhase() != RolloutPaused
 	}

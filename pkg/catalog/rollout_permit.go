@@ -151,7 +151,11 @@ func (a *advancer) explainWhyNoGroupStarts() {
 		}
 	}
 
+	late := a.groupsUpgradedLate()
 	switch {
+	case len(late) > 0:
+		why := storedtext.New("upgraded-late", "%s is upgraded after its wave", storedtext.Group(late[0].Group))
+		a.explainWait(late[0], why, false /* isNew */)
 	case len(doubted) > 0:
 		first := doubted[0]
 		why := storedtext.New("no-longer-healthy", "the release is no longer healthy in %s, which had passed wave %s",

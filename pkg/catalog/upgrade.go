@@ -157,6 +157,38 @@ func (e *edit) noteFinal(id string) {
 	}
 }
 
+// isUpgradedLate reports whether a group that was offline in its wave is being upgraded now. The new version may be the
+// reason if it does not finish. So its wave's deadline applies, and the rollout waits before its next wave and its end.
+func isUpgradedLate(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	movesForward := !Ended(r) && !isRollingBack(r)
+	return movesForward && upgraderef.InRollout(r) && g.GetPhase() == GroupRunning && g.GetWave() < r.GetWave()
+}
+
+// groupsUpgradedLate returns the groups for which isUpgradedLate is true.
+func (a *advancer) groupsUpgradedLate() (late []*catalogv1.RolloutGroup) {
+	if !a.machine.isUpgrade(a.rollout) {
+		return nil
+	}
+	for _, g := range a.rollout.Groups {
+		if isUpgradedLate(a.rollout, g) {
+			late = append(late, g)
+		}
+	}
+	return late
+}
+
+// failOverdueLateGroups is failOverdue for the groups that are upgraded after their wave.
+func (a *advancer) failOverdueLateGroups() (failedAny bool) {
+	for _, g := range a.groupsUpgradedLate() {
+		limit := a.rollout.Plan.Waves[g.Wave].Deadline.AsDuration()
+		if limit > 0 && g.Waited.AsDuration() >= limit {
+			a.failGroup(g, storedtext.Colon(a.overdueReason(g, limit), storedtext.Of(g)))
+			failedAny = true
+		}
+	}
+	return failedAny
+}
+
 // withdrawForRetry takes an upgrade away from a group that a person retries. A machine repeats a build that has failed
 // only after it has seen that it should not run it.
 func (a *advancer) withdrawForRetry(group *catalogv1.RolloutGroup) {

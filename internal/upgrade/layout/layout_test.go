@@ -88,7 +88,7 @@ func TestRead_Refuses(t *testing.T) {
 	entry, err := readIndex(dir)
 	must(t, err)
 	program := BlobPath("", upgrade.ProgramOf([]byte("linux/arm64")).Digest)
-	manifest := BlobPath("", entry.Digest)
+	manifest := BlobPath("", entry.Digest.String())
 	image := strings.Replace(contents(t, dir)[v1.ImageIndexFile], v1.MediaTypeImageManifest, v1.MediaTypeImageIndex, 1)
 
 	// An empty content removes the file.

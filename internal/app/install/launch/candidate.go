@@ -30,7 +30,7 @@ func (l *Launcher) runCandidate(ctx context.Context, dir *upgrade.Dir) error {
 	}
 	defer unlock()
 
-	build := dir.State().Next.Installed
+	build := dir.State().Candidate.Installed
 	mayStart, err := dir.BeforeStart(time.Now(), l.verify(dir, &build))
 	if mayStart && err == nil {
 		end := l.watch(ctx, dir.Path(build.Program), build.Digest)

@@ -90,7 +90,7 @@ func (l *Launcher) Launch(ctx context.Context) (*upgrade.Machine, error) {
 
 		state := dir.State()
 		if !mayRunCandidate {
-			state.Next = nil
+			state.Candidate = nil
 		}
 		chosen := state.Choose(l.origin.PackageVersion)
 		switch {
@@ -193,11 +193,11 @@ func (l *Launcher) machine(blocked *upgrade.BlockedError) *upgrade.Machine {
 		Started:        time.Now(),
 		Blocked:        blocked,
 		Keys:           l.Keys,
-		Check:          l.check,
+		CheckProgram:   l.check,
 	}
 }
 
-// check implements upgrade.Machine.Check.
+// check implements upgrade.Machine.CheckProgram.
 func (l *Launcher) check(ctx context.Context, path, version string) error {
 	// A program with another version than its statement would be fetched and started for ever.
 	output, err := l.runBriefly(ctx, path, "--version")

@@ -75,7 +75,7 @@ func (s *site) install(script string, place func(*upgrade.State, upgrade.Install
 
 func as(phase upgrade.Phase) func(*upgrade.State, upgrade.Installed) {
 	return func(s *upgrade.State, build upgrade.Installed) {
-		s.Next = &upgrade.Candidate{Installed: build, Phase: phase}
+		s.Candidate = &upgrade.Candidate{Installed: build, Phase: phase}
 	}
 }
 
@@ -156,8 +156,8 @@ func TestLaunch_OrderlyStop(t *testing.T) {
 	}
 	stop()
 	must(t, <-done)
-	if next := s.dir().State().Next; next.Phase != upgrade.Trial || next.Starts != 0 {
-		t.Errorf("the stop counts against the build: %+v", next)
+	if candidate := s.dir().State().Candidate; candidate.Phase != upgrade.Trial || candidate.Starts != 0 {
+		t.Errorf("the stop counts against the build: %+v", candidate)
 	}
 }
 

@@ -44,7 +44,7 @@ func (l *Launcher) watch(ctx context.Context, path, digest string) upgrade.End {
 
 	socket, err := listenForNotifications()
 	if err != nil {
-		return upgrade.End{Fault: upgrade.Crashed, Detail: err.Error()}
+		return upgrade.End{Kind: upgrade.Crashed, Detail: err.Error()}
 	}
 	defer socket.close()
 
@@ -61,14 +61,14 @@ func (l *Launcher) watch(ctx context.Context, path, digest string) upgrade.End {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = stopTimeout
 	if err := cmd.Start(); err != nil {
-		return upgrade.End{Fault: upgrade.Crashed, Detail: explainStart(err).Error()}
+		return upgrade.End{Kind: upgrade.Crashed, Detail: explainStart(err).Error()}
 	}
 
 	hasHung := l.supervise(cmd, socket.receive(cmd.Process.Pid), reloads)
 	if hasHung {
-		return upgrade.End{Fault: upgrade.Hung, Log: log.lines()}
+		return upgrade.End{Kind: upgrade.Hung, Log: log.lines()}
 	}
-	return upgrade.End{Fault: upgrade.Crashed, Detail: cmd.ProcessState.String(), Log: log.lines()}
+	return upgrade.End{Kind: upgrade.Crashed, Detail: cmd.ProcessState.String(), Log: log.lines()}
 }
 
 // supervise waits for the end of a started candidate, and kills it if it hangs.
@@ -130,9 +130,9 @@ func (l *Launcher) hasPassedTrial() bool {
 	if err != nil {
 		return false
 	}
-	next := dir.State().Next
-	isFinal := next == nil
-	return isFinal || next.Phase == upgrade.Passed
+	candidate := dir.State().Candidate
+	isFinal := candidate == nil
+	return isFinal || candidate.Phase == upgrade.Passed
 }
 
 // forward passes a candidate's notification on to systemd, if that has started the launcher. The service outlasts the

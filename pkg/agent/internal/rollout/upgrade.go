@@ -122,13 +122,25 @@ func (o *observer) upgradeState(
 			state = catalog.ObservedStaged
 		}
 	case treev1.Upgrade_STATE_REFUSED, treev1.Upgrade_STATE_TAKEN_BACK:
-		// After a retry, the report is about the earlier attempt until the site has the new record.
-		isRetried := unreleased && g.GetMoved() > 0
-		if !isRetried || o.hasCurrentRecord(report) {
-			state = catalog.ObservedFailed
-		}
+		state = o.failureState(g, report)
 	}
 	return state, upgrade.Explain(report)
+}
+
+// failureState is upgradeState for a site that has refused the build, or taken it back. That may be the result of an
+// earlier attempt: the group was retried, or an earlier rollout has given it the same build.
+func (o *observer) failureState(g *catalogv1.RolloutGroup, report *treev1.Upgrade) (state string) {
+	isRetried := isUnreleased(g) && g.GetMoved() > 0
+	isRepeated := slices.Contains(g.GetBefore(), report.GetDigest())
+	isTakenBack := report.GetState() == treev1.Upgrade_STATE_TAKEN_BACK
+
+	switch {
+	case isRepeated && isTakenBack && isUnreleased(g):
+		return catalog.ObservedStaged // The site tries again when it gets this rollout's release.
+	case (isRetried || isRepeated) && !o.hasCurrentRecord(report):
+		return catalog.ObservedPending
+	}
+	return catalog.ObservedFailed
 }
 
 // silentState is upgradeState for a site that is unreachable.

@@ -28,7 +28,7 @@ func (pl *Planner) SplitUnchanged(
 
 	for _, item := range items {
 		// Even if no tag moves, MakesLive means a change: the tag becomes protected from subscribe.keep.
-		if snap.Changes(p, item) || snap.MakesLive(p, item) || isFromBackup(snap, item) {
+		if snap.Changes(p, item) || snap.MakesLive(p, item) || isFromBackup(snap, item) || pl.isTakenBackAnywhere(item) {
 			changing = append(changing, item)
 		} else {
 			unchanged = append(unchanged, item)

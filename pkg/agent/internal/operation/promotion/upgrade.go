@@ -58,6 +58,18 @@ func (pl *Planner) CheckUpgrade(ctx context.Context, r *catalogv1.Rollout) (warn
 	return warnings, nil
 }
 
+// isTakenBackAnywhere reports whether an item is an upgrade to a build that a site has taken back. A new rollout makes
+// the site try it again.
+func (pl *Planner) isTakenBackAnywhere(item *catalogv1.RolloutItem) bool {
+	if !upgraderef.Is(item.GetRepository(), item.GetTag()) {
+		return false
+	}
+	return slices.ContainsFunc(pl.Node.Health().Sites, func(site *treev1.SiteHealth) bool {
+		report := site.GetUpgrade()
+		return report.GetState() == treev1.Upgrade_STATE_TAKEN_BACK && report.GetDigest() == item.GetTarget().GetDigest()
+	})
+}
+
 // readBuild reads a build of a ref. Another member may have to provide it, since this one can be a witness.
 func (pl *Planner) readBuild(ctx context.Context, ref catalog.Ref, digest string) (*upgrade.Build, error) {
 	manifest, err := pl.Content.ReadManifest(ctx, ref.Repository, digest)

@@ -96,7 +96,7 @@ func (u *Upgrader) runTrial(ctx context.Context, candidate *upgrade.Candidate) *
 		return reportOf(treev1.Upgrade_STATE_TRIAL, build, nil /* reason */)
 	}
 
-	if !u.update(func(s *upgrade.State) { s.Next.Phase = upgrade.Passed }) {
+	if !u.update(func(s *upgrade.State) { s.Candidate.Phase = upgrade.Passed }) {
 		return reportOf(treev1.Upgrade_STATE_TRIAL, build, nil /* reason */)
 	}
 	return nil
@@ -124,7 +124,7 @@ func (u *Upgrader) failsToAttach(ctx context.Context) bool {
 
 // takeBack ends a candidate that has failed a check. hasWorked is true if it has passed that check before.
 func (u *Upgrader) takeBack(build *upgrade.Installed, check upgrade.Check, hasWorked bool) *treev1.Upgrade {
-	failure := upgrade.Failure{At: u.Env.Now(), Fault: upgrade.FailedCheck, Check: check, HasWorked: hasWorked}
+	failure := upgrade.Failure{At: u.Env.Now(), Kind: upgrade.FailedCheck, Check: check, HasWorked: hasWorked}
 	u.Logger.Error("this version has failed a check, and is taken back", "version", build.Version, "check", check)
 	u.leave(func(s *upgrade.State) { s.TakeBack(failure) })
 	return reportOf(treev1.Upgrade_STATE_TRIAL, build, nil /* reason */)
@@ -136,7 +136,7 @@ func (u *Upgrader) returnInTurn(build *upgrade.Installed) *treev1.Upgrade {
 		u.returningSince = time.Now()
 	}
 	if u.Node.HasUpgradeTurn() || time.Since(u.returningSince) >= maxReturnWait {
-		u.leave(func(s *upgrade.State) { s.Next.Phase = upgrade.Staged })
+		u.leave(func(s *upgrade.State) { s.Candidate.Phase = upgrade.Staged })
 	}
 	return reportOf(treev1.Upgrade_STATE_RETURNING, build, nil /* reason */)
 }

@@ -36,14 +36,14 @@ func (u *Upgrader) resolveDoubt(ctx context.Context, failure *upgrade.Failure) *
 
 	isStored := u.update(func(s *upgrade.State) {
 		s.Failure.InDoubt = false
-		if s.Next == nil {
+		if s.Candidate == nil {
 			return
 		}
 		// A build that has worked until an outage is not to blame for when that ends.
 		if isInTime && !failure.HasWorked {
-			s.Next.Strikes++
+			s.Candidate.Strikes++
 		}
-		s.Failure.Cleared = s.Next.Strikes < maxStrikes(failure.Check) && s.Next.Trials < maxTrials
+		s.Failure.Cleared = s.Candidate.Strikes < maxStrikes(failure.Check) && s.Candidate.Trials < maxTrials
 	})
 	if !isStored {
 		return inDoubt

@@ -88,7 +88,7 @@ func (u *Upgrader) isOtherProgramOfSameVersion(build loadedBuild) bool {
 
 // advance takes the next step towards a verified build.
 func (u *Upgrader) advance(ctx context.Context, o order, build *upgrade.Installed) *treev1.Upgrade {
-	if u.Dir.State().Next == nil {
+	if u.Dir.State().Candidate == nil {
 		if report := u.stage(ctx, o, build); report != nil {
 			return report
 		}
@@ -110,7 +110,7 @@ func (u *Upgrader) advance(ctx context.Context, o order, build *upgrade.Installe
 
 	state := u.Dir.State()
 	report := u.switchInTurn(ctx, o, build)
-	report.Repeats = state.Next.Trials > 0 && state.Failure != nil && state.Failure.Digest == build.Digest
+	report.Repeats = state.Candidate.Trials > 0 && state.Failure != nil && state.Failure.Digest == build.Digest
 	return report
 }
 
@@ -124,7 +124,7 @@ func (u *Upgrader) checkProgram(ctx context.Context, build *upgrade.Installed) *
 
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if err := u.Machine.Check(ctx, u.Dir.Path(build.Program), build.Version); err != nil {
+	if err := u.Machine.CheckProgram(ctx, u.Dir.Path(build.Program), build.Version); err != nil {
 		reason := sentence.New("upgrade-check-fails", "its program fails its check here: %s", sentence.Quote(err.Error()))
 		return reportOf(treev1.Upgrade_STATE_REFUSED, build, refused(reason))
 	}
@@ -153,11 +153,11 @@ func (u *Upgrader) switchInTurn(ctx context.Context, o order, build *upgrade.Ins
 	}
 
 	err := u.Dir.Update(func(s *upgrade.State) {
-		s.Next = &upgrade.Candidate{
+		s.Candidate = &upgrade.Candidate{
 			Installed: *build,
 			Phase:     upgrade.Trial,
-			Trials:    s.Next.Trials + 1,
-			Strikes:   s.Next.Strikes,
+			Trials:    s.Candidate.Trials + 1,
+			Strikes:   s.Candidate.Strikes,
 			Rollout:   o.rollout,
 			Checks:    checks,
 			Level:     feature.Latest,
@@ -176,8 +176,8 @@ var waitsForTurn = sentence.New("upgrade-waits-for-turn", "it waits until all ot
 // no longer has it from the same rollout.
 func (u *Upgrader) forgetAllBut(digest string, o order) {
 	state := u.Dir.State()
-	if next := state.Next; next != nil {
-		isWanted := next.Digest == digest && upgrade.IsNewer(next.Version, u.Version)
+	if candidate := state.Candidate; candidate != nil {
+		isWanted := candidate.Digest == digest && upgrade.IsNewer(candidate.Version, u.Version)
 		if !isWanted {
 			u.dropCandidate()
 		}
@@ -189,12 +189,13 @@ func (u *Upgrader) forgetAllBut(digest string, o order) {
 	}
 	// The release of a rollout disappears when the upgrade becomes final, which is no reason to try again.
 	isNewRollout := o.rollout != "" && o.rollout != failure.Rollout
-	if failure.Digest != o.assigned || isNewRollout {
+	isRetried := o.latestRollout == failure.Rollout && o.rollout != failure.Rollout
+	if failure.Digest != o.assigned || isNewRollout || isRetried {
 		u.update(func(s *upgrade.State) {
 			s.Failure.Cleared = true
-			if s.Next != nil {
-				s.Next.Trials = 0
-				s.Next.Strikes = 0
+			if s.Candidate != nil {
+				s.Candidate.Trials = 0
+				s.Candidate.Strikes = 0
 			}
 		})
 		u.checked = ""
@@ -203,7 +204,7 @@ func (u *Upgrader) forgetAllBut(digest string, o order) {
 
 func (u *Upgrader) dropCandidate() {
 	u.checked = ""
-	if err := u.Dir.Leave(func(s *upgrade.State) { s.Next = nil }); err != nil {
+	if err := u.Dir.Leave(func(s *upgrade.State) { s.Candidate = nil }); err != nil {
 		u.Logger.Warn("an unused version of fanout was not removed", "error", err)
 	}
 	u.prune()

@@ -26,8 +26,8 @@ type order struct {
 
 	// assigned is the build that the group should run, and rollout is the ID of the rollout that has assigned it.
 	assigned, rollout string
-	// upcoming is the build of the latest rollout, whether or not that has reached the group.
-	upcoming string
+	// upcoming is the build of the latest rollout, whether or not that has reached the group, and latestRollout is its ID.
+	upcoming, latestRollout string
 	// final is the newest build that is final.
 	final string
 
@@ -45,7 +45,7 @@ func (u *Upgrader) currentOrder() order {
 	record, found := snap.Get(upgradeRef)
 	if !found {
 		// A group that does not get the repository can't know of a rollback. So a candidate must stay there.
-		mayBeMissing := desired.IsDropped(snap, upgraderef.Repository) && u.Dir.State().Next.IsActive()
+		mayBeMissing := desired.IsDropped(snap, upgraderef.Repository) && u.Dir.State().Candidate.IsActive()
 		return order{isKnown: !mayBeMissing}
 	}
 
@@ -59,6 +59,7 @@ func (u *Upgrader) currentOrder() order {
 	for _, release := range slices.Backward(record.GetReleases()) {
 		if release.GetRollout() != "" {
 			o.upcoming = release.GetTarget().GetDigest()
+			o.latestRollout = release.GetRollout()
 			break
 		}
 	}

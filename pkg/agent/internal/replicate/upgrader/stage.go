@@ -32,7 +32,7 @@ func (u *Upgrader) stage(ctx context.Context, o order, build *upgrade.Installed)
 
 	err := u.whileWanted(ctx, o, func(ctx context.Context) error { return u.fetch(ctx, o, build) })
 	if err == nil {
-		err = u.Dir.Update(func(s *upgrade.State) { s.Next = &upgrade.Candidate{Installed: *build, Phase: upgrade.Staged} })
+		err = u.Dir.Update(func(s *upgrade.State) { s.Candidate = &upgrade.Candidate{Installed: *build, Phase: upgrade.Staged} })
 	}
 
 	switch {

@@ -150,8 +150,8 @@ func (u *Upgrader) waitForRound(ctx context.Context, changed <-chan struct{}, la
 // step takes the next step, if one is possible, and returns where the site stands.
 func (u *Upgrader) step(ctx context.Context, order order) *treev1.Upgrade {
 	state := u.Dir.State()
-	if state.Next != nil && state.Next.Digest == u.Machine.Running {
-		return u.stepAsCandidate(ctx, order, state.Next)
+	if state.Candidate != nil && state.Candidate.Digest == u.Machine.Running {
+		return u.stepAsCandidate(ctx, order, state.Candidate)
 	}
 
 	if report := u.resolveDoubt(ctx, state.Failure); report != nil {
