@@ -39,6 +39,18 @@ func (s *Signed) Sign(key ed25519.PrivateKey) error {
 	return sign(&s.Envelope, key)
 }
 
+// With returns newer, together with the signatures and endorsements of s. It leaves those out if they are about another
+// statement, or if there would be too many. It verifies nothing.
+func (s *Signed) With(newer Signed) Signed {
+	both := newer
+	both.Envelope.Signatures = slices.Concat(s.Envelope.Signatures, newer.Envelope.Signatures)
+	both.Endorsements = slices.Concat(s.Endorsements, newer.Endorsements)
+	if s.Envelope.Payload != newer.Envelope.Payload || both.checkSize() != nil {
+		return newer
+	}
+	return both
+}
+
 // Endorse returns a document in which a key vouches for a new one. A machine that has the first key accepts the
 // signatures of the new key on each build that carries this document.
 func Endorse(key ed25519.PrivateKey, newKey ed25519.PublicKey) ([]byte, error) {

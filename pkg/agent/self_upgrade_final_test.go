@@ -56,6 +56,33 @@ func TestSelfUpgrade_OfflineWhileFinal(t *testing.T) {
 	}
 }
 
+// TestSelfUpgrade_OfflineWhileRolledBack: a city that has missed a rollback does not keep that build, even if the next
+// one is final by now.
+func TestSelfUpgrade_OfflineWhileRolledBack(t *testing.T) {
+	inWorld(t, testSelfUpgradeOfflineWhileRolledBack)
+}
+
+func testSelfUpgradeOfflineWhileRolledBack(t *testing.T) {
+	f := startFleet(t, hqAndCity())
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	link := f.hq.linkTo(f.sites["sz-a"])
+	link.Silence()
+	time.Sleep(3 * time.Minute)
+	p.steer(catalog.SteerRollback)
+	f.waitRollout(p, catalog.RolloutRolledBack)
+
+	f.pushBuild("1.2.0", f.key)
+	p = f.promote("1.2.0", "{name: city, groups: [hq/sz], onOffline: skip}", "{name: last, groups: [hq]}")
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	p.steer(catalog.SteerFinalize)
+
+	f.crashOnlyAt("sz-a", "1.2.0")
+	link.Heal()
+	f.waitWhy("sz-a", "1.2.0 was taken back")
+	f.waitVersion(packagedVersion, "sz-a")
+}
+
 // TestSelfUpgrade_RepetitionIsRolledBack: the groups that have the build from an earlier rollout keep it.
 func TestSelfUpgrade_RepetitionIsRolledBack(t *testing.T) { inWorld(t, testSelfUpgradeRepetition) }
 

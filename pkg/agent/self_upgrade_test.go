@@ -458,12 +458,44 @@ func testSelfUpgradeKeyInOrder(t *testing.T) {
 	city.installKey(f.key, newKey)
 	time.Sleep(time.Minute)
 	f.pushBuild("1.1.0", newKey)
-	f.waitRollout(f.promote("1.1.0", wavesOf("hq/sz")...), catalog.RolloutSucceeded)
+	p = f.promote("1.1.0", wavesOf("hq/sz")...)
+	f.waitRollout(p, catalog.RolloutSucceeded)
+
+	// The new signature stays, whatever becomes of its rollout.
+	p.steer(catalog.SteerRollback)
+	f.waitRollout(p, catalog.RolloutRolledBack)
 
 	city.stop()
 	city.installKey(newKey)
 	city.powerOn()
 	city.waitReady()
+}
+
+// TestSelfUpgrade_UnsignedRecord: a site that wants signed records takes no upgrade from another one.
+func TestSelfUpgrade_UnsignedRecord(t *testing.T) { inWorld(t, testSelfUpgradeUnsignedRecord) }
+
+func testSelfUpgradeUnsignedRecord(t *testing.T) {
+	f := startFleet(t, withKeys(t, hqAndCity()...))
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	p.steer(catalog.SteerFinalize)
+
+	time.Sleep(time.Hour) // The signing key ends.
+	f.upgradeTo("1.2.0", "hq/sz")
+	f.waitWhy("sz-a", "not signed by headquarters")
+	time.Sleep(time.Minute)
+	f.requireStarts("1.2.0")
+}
+
+// TestSelfUpgrade_VerifyExpectsNoBuilds: only the registries of headquarters have the builds.
+func TestSelfUpgrade_VerifyExpectsNoBuilds(t *testing.T) { inWorld(t, testSelfUpgradeVerify) }
+
+func testSelfUpgradeVerify(t *testing.T) {
+	f := startFleet(t, append(hqAndCity(), spec{name: "hn-a", group: "hq/hn"}), "hn-a")
+	f.waitRollout(f.upgradeTo("1.1.0", "hq/sz", "hq/hn"), catalog.RolloutSucceeded)
+	if differences := f.hq.differences(&adminv1.VerifyRequest{}); len(differences) > 0 {
+		t.Fatal(differences)
+	}
 }
 
 func TestSelfUpgrade_NewerPackageWins(t *testing.T) { inWorld(t, testSelfUpgradeNewerPackage) }

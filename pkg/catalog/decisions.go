@@ -79,16 +79,12 @@ func (m *Machine) mustListDecisions() bool {
 	return m.level >= feature.Recovery && len(m.ancestors) > 0
 }
 
-// noteRollbacks returns the digests of the images that this edit rolls back, by ref. It returns nil unless
-// headquarters has been restored.
+// noteRollbacks returns the digests of the images that this edit rolls back, by ref. It leaves out the refs of images
+// unless headquarters has been restored.
 //
 // It also marks the records of these refs as touched, so that they get a new revision. It does so even if the
 // rollout seems to have reached no group, since a wave may have reached groups after the backup was made.
 func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
-	if !e.machine.mustListDecisions() {
-		return nil
-	}
-
 	withdrawn = map[Ref][]string{}
 	for id, r := range e.rollouts {
 		// r is the edit's version of the rollout, and the machine still has the stored one. A rollback sets Undone.
@@ -101,6 +97,9 @@ func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
 				continue // The item is not rolled back, because a later rollout needs the same image.
 			}
 			ref := itemRef(it)
+			if !e.machine.mustListDecisions() && !e.machine.isUpgradeRef(ref) {
+				continue
+			}
 			// mutableRecord adds the ref's record to the edit, if there is one.
 			if e.mutableRecord(ref) != nil {
 				withdrawn[ref] = sortedOnce(append(withdrawn[ref], it.Target.GetDigest()))

@@ -215,6 +215,7 @@ func (e *edit) updateLifecycle(stored, rec *catalogv1.Record, rolledBackDigests 
 
 	// If headquarters was restored from a backup, also store when each image was chosen or rolled back.
 	e.setDecisions(stored, rec, rolledBackDigests)
+	e.listRolledBackBuilds(stored, rec, rolledBackDigests)
 }
 
 // commitRollouts stores the edit's copies of the rollouts.

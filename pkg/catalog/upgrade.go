@@ -1,8 +1,11 @@
 package catalog
 
 import (
+	"cmp"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/feature"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -147,6 +150,22 @@ const upgradeIsFinal = "its upgrade is final, and no site starts an older versio
 func (s *state) isFinalUpgrade(r *catalogv1.Rollout) bool {
 	hasReleased := r.Phase != RolloutRolledBack && slices.ContainsFunc(r.Groups, wasReleasedTo)
 	return hasReleased && s.isUpgrade(r) && !s.isOpenUpgrade(r)
+}
+
+// listRolledBackBuilds makes the record of upgrades list the builds that were rolled back, and have not become final
+// since. A site that was offline learns from that what has become of the build that it runs. The parameters are as
+// for setDecisions.
+func (e *edit) listRolledBackBuilds(stored, rec *catalogv1.Record, rolledBack []string) {
+	if !e.machine.isUpgradeRef(RefOf(rec)) {
+		return
+	}
+
+	isFinal := func(build *catalogv1.Decision) bool { return build.Digest == TagDigest(rec) }
+	withdrawn := slices.DeleteFunc(e.withdrawnImages(stored, rolledBack), isFinal)
+	if len(withdrawn) > 0 || rec.Lifecycle != nil {
+		rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
+		rec.Lifecycle.Withdrawn = withdrawn
+	}
 }
 
 // noteFinal adds the step that says that an upgrade has become final by its age.

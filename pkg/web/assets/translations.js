@@ -433,6 +433,7 @@ export const translations = {
   "upgrade-frozen-return": ["所在分组已冻结，因此保持版本 {0}"],
   "upgrade-same-version": ["该站点正以版本 {0} 运行另一个程序，构建需要更高的版本号"],
   "fix-final-failed": ["上线更新的构建，或排除原因后重新上线此构建"],
+  "upgrade-distrusts": ["不执行该记录：{0}"],
   "verifier-fails": ["校验器 {0} 在 {1} 未给出结论"],
   "fix-verifier-fails": ["修复 {0} 的程序，或修正 {1} 配置中 verifiers 下的对应条目并重启其 Agent"],
   "verifier-runs": ["校验器 {0} 仍在检查 {1}"],

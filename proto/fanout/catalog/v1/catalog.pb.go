@@ -714,7 +714,7 @@ type Lifecycle struct {
 	// feature level 10.
 	Decisions []*Decision `protobuf:"bytes,30,rep,name=decisions,proto3" json:"decisions,omitempty"`
 	// withdrawn are the last images of the record that were rolled back after a restore of headquarters. In all other
-	// respects they are like decisions.
+	// respects they are like decisions. The record of upgrades always has them.
 	Withdrawn []*Decision `protobuf:"bytes,31,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// purge_suspended are those of the purged images that must stay, since another record at headquarters has them.
 	// When the last such record gives an image up, headquarters removes the digest here, with a new revision. It is

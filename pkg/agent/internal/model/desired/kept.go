@@ -23,7 +23,7 @@ func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) 
 
 // KeepsIn is like Keeps, but for the given snapshot.
 func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
-	if isBuildBelowHeadquarters(v.config.Group, ref) {
+	if IsBuildBelowHeadquarters(v.config.Group, ref) {
 		return false
 	}
 	if !KeepsOnlySomeTags(snap) {
@@ -40,9 +40,9 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	return v.kept.Has(ref)
 }
 
-// isBuildBelowHeadquarters reports whether a ref is a build of fanout itself, and the group is not headquarters. Its
+// IsBuildBelowHeadquarters reports whether a ref is a build of fanout itself, and the group is not headquarters. Its
 // agents then fetch the program for their own platform, and its registries get nothing.
-func isBuildBelowHeadquarters(group string, ref catalog.Ref) bool {
+func IsBuildBelowHeadquarters(group string, ref catalog.Ref) bool {
 	return ref.Repository == upgraderef.Repository && grouppath.Parent(group) != ""
 }
 
@@ -76,7 +76,7 @@ func (v *View) IsKeptAt(group string, ref catalog.Ref) bool {
 	if group == v.config.Group {
 		return v.KeepsIn(snap, ref)
 	}
-	if isBuildBelowHeadquarters(group, ref) {
+	if IsBuildBelowHeadquarters(group, ref) {
 		return false
 	}
 

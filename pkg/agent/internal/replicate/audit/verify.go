@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -149,7 +150,9 @@ func (v *verification) desiredRecords() func(func(*catalogv1.Record) bool) {
 		newest := v.snap.Newest(v.snap.Keep())
 		kept := newest.For(v.auditor.Config.Group).Under(v.snap.KeepRule())
 		for rec := range recordsInView(v.snap, WholeCatalog(), v.req.GetWithin()) {
-			if kept.Has(catalog.RefOf(rec)) && !yield(rec) {
+			ref := catalog.RefOf(rec)
+			isDesired := kept.Has(ref) && !desired.IsBuildBelowHeadquarters(v.auditor.Config.Group, ref)
+			if isDesired && !yield(rec) {
 				return
 			}
 		}

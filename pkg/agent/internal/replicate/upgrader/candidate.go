@@ -62,7 +62,7 @@ func (u *Upgrader) stepAsCandidate(ctx context.Context, o order, candidate *upgr
 }
 
 // isFinal reports whether the site must no longer go back from its candidate. That is also so if the site was offline
-// until a newer build became final, since all that it could go back to is older still.
+// until a newer build became final, and its own was not rolled back before.
 func (u *Upgrader) isFinal(ctx context.Context, o order, candidate *upgrade.Installed) bool {
 	if o.final == candidate.Digest {
 		return true
@@ -70,7 +70,7 @@ func (u *Upgrader) isFinal(ctx context.Context, o order, candidate *upgrade.Inst
 
 	floor := u.Dir.State().Final
 	isFloorFinal := o.final == "" || (floor != nil && floor.Digest == o.final)
-	if isFloorFinal || o.assigned == candidate.Digest {
+	if isFloorFinal || o.isRunningRolledBack || o.assigned == candidate.Digest {
 		return false
 	}
 	final, _ := u.load(ctx, o, o.final) // A rollback must not depend on that manifest.

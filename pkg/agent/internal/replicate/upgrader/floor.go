@@ -2,7 +2,8 @@ package upgrader
 
 import (
 	"context"
-	"reflect"
+	"crypto/ed25519"
+	"slices"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/feature"
@@ -219,17 +220,21 @@ func (u *Upgrader) update(change func(*upgrade.State)) (isStored bool) {
 	return err == nil
 }
 
-// renewFinalSignature takes the signatures of a build that has the final program, if they verify. So the key that
-// has first signed that program can be removed.
+// renewFinalSignature adds the signatures of a build that has the final program, if they let another installed key
+// verify it. So the key that has first signed that program can be removed.
 func (u *Upgrader) renewFinalSignature(build loadedBuild) {
 	final := u.Dir.State().Final
-	if final == nil || reflect.DeepEqual(final.Signed, build.Signed) {
+	if final == nil {
 		return
 	}
 
 	renewed := *final
-	renewed.Signed = build.Signed
-	if renewed.VerifySignature(u.Machine.Platform, u.keys) == nil {
+	renewed.Signed = final.Signed.With(build.Signed)
+	gainsKey := slices.ContainsFunc(u.keys, func(key ed25519.PublicKey) bool {
+		only := upgrade.Keys{key}
+		return final.VerifySignature(u.Machine.Platform, only) != nil && renewed.VerifySignature(u.Machine.Platform, only) == nil
+	})
+	if gainsKey {
 		u.update(func(s *upgrade.State) { s.Final = &renewed })
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/upgraderef"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -20,8 +21,10 @@ var upgradeRef = catalog.Ref{Repository: upgraderef.Repository, Tag: upgraderef.
 
 // order is what headquarters wants of this group. Builds are named by their digests, which may be empty.
 type order struct {
-	// isKnown is false while the catalog may lack the record.
-	isKnown  bool
+	// isKnown is false while the catalog may lack the record, or if the site must not trust that.
+	isKnown bool
+	// distrust is the reason in the second case.
+	distrust string
 	revision uint64
 
 	// assigned is the build that the group should run, and rollout is the ID of the rollout that has assigned it.
@@ -30,6 +33,8 @@ type order struct {
 	upcoming, latestRollout string
 	// final is the newest build that is final.
 	final string
+	// isRunningRolledBack means that an upgrade to the running build was rolled back.
+	isRunningRolledBack bool
 
 	// isFrozen means that a freeze forbids to start another version.
 	isFrozen bool
@@ -49,12 +54,18 @@ func (u *Upgrader) currentOrder() order {
 		return order{isKnown: !mayBeMissing}
 	}
 
+	if err := u.Node.CheckRecord(record); err != nil {
+		return order{distrust: err.Error()}
+	}
+
 	o := order{
 		isKnown:  true,
 		revision: record.GetRevision(),
 		assigned: catalog.ShownBy(record, u.Config.Group),
 		rollout:  desired.ReleaseFor(record, u.Config.Group).GetRollout(),
 		final:    catalog.TagDigest(record),
+
+		isRunningRolledBack: recovery.Find(record.GetLifecycle().GetWithdrawn(), u.Machine.Running) != nil,
 	}
 	for _, release := range slices.Backward(record.GetReleases()) {
 		if release.GetRollout() != "" {

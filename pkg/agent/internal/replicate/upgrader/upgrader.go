@@ -160,6 +160,8 @@ func (u *Upgrader) step(ctx context.Context, order order) *treev1.Upgrade {
 	switch {
 	case u.keysErr != nil:
 		return &treev1.Upgrade{State: treev1.Upgrade_STATE_OFF, Reason: whyOff(u.keysErr)}
+	case order.distrust != "":
+		return &treev1.Upgrade{Reason: sentence.New("upgrade-distrusts", "it does not follow the record: %s", sentence.Quote(order.distrust))}
 	case !order.isKnown:
 		return &treev1.Upgrade{}
 	}
