@@ -21,7 +21,10 @@ import (
 	selfupgrade "github.com/fanout-io/fanout/internal/upgrade"
 )
 
-var realTrials = flag.Bool("upgrade.real-times", false, "do not shorten the trials of upgrades")
+var (
+	realTrials     = flag.Bool("upgrade.real-times", false, "do not shorten the trials of upgrades")
+	patchToolchain = flag.String("upgrade.patch-go", "", "another Go for the patch release, such as go1.27.3")
+)
 
 // packagedVersion is the version with which all test programs are linked. Each other version has the same length.
 const packagedVersion = "7.100.0-plain"
@@ -81,6 +84,11 @@ func compileForUpgrade(variant, command string, edits ...sourceEdit) (string, er
 		return "", err
 	}
 
+	env := []string{"CGO_ENABLED=0"}
+	if variant == "patch" && *patchToolchain != "" {
+		env = append(env, "GOTOOLCHAIN="+*patchToolchain)
+	}
+
 	linkerFlags := "-s -w -X main.version=" + packagedVersion
 	if *realTrials {
 		variant += "-real-times"
@@ -93,7 +101,7 @@ func compileForUpgrade(variant, command string, edits ...sourceEdit) (string, er
 	if err != nil {
 		return "", err
 	}
-	return program, goInRepository([]string{"CGO_ENABLED=0"},
+	return program, goInRepository(env,
 		"build", "-overlay", overlay, "-trimpath", "-buildvcs=false", "-ldflags", linkerFlags, "-o", program, "./cmd/"+command)
 }
 
