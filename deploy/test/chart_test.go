@@ -252,6 +252,9 @@ func fits(t *testing.T, r release) {
 				t.Errorf("service %s: the pods have no port %s", s.Name, p.TargetPort.String())
 			}
 		}
+		if s.Annotations["external-dns.alpha.kubernetes.io/hostname"] != s.Annotations["external-dns.kubernetes.io/hostname"] {
+			t.Errorf("service %s does not name its host to all versions of external-dns: %v", s.Name, s.Annotations)
+		}
 		if s.Name == set.Spec.ServiceName && s.Spec.ClusterIP == corev1.ClusterIPNone && s.Spec.PublishNotReadyAddresses {
 			headless++
 		}

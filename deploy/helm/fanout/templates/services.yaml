@@ -69,7 +69,9 @@ metadata:
   name: {{ $pod }}
   labels: {{- include "fanout.labels" $ | nindent 4 }}
   annotations:
+    # external-dns reads the first prefix up to its version 0.21, and the second one afterwards.
     external-dns.alpha.kubernetes.io/hostname: {{ $pod }}.{{ $.Values.external.domain }}
+    external-dns.kubernetes.io/hostname: {{ $pod }}.{{ $.Values.external.domain }}
     {{- with $.Values.external.annotations }}{{ toYaml . | nindent 4 }}{{- end }}
 spec:
   type: {{ $.Values.external.type }}
