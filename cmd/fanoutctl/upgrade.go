@@ -30,7 +30,7 @@ builds only after its owner has installed the public key, with --upgrade-key of 
 		Example: `  openssl genpkey -algorithm ed25519 -out upgrade.key
   openssl pkey -in upgrade.key -pubout -out upgrade.pub
   fanoutctl upgrade sign dist/upgrade --key upgrade.key`,
-	}, a.upgradeSignCommand(), a.upgradeEndorseCommand())
+	}, a.upgradeSignCommand(), a.upgradeVerifyCommand(), a.upgradeEndorseCommand())
 }
 
 func (a *app) upgradeSignCommand() *cobra.Command {

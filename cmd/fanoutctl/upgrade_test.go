@@ -114,6 +114,30 @@ func TestUpgradeSign_Endorsements(t *testing.T) {
 	}
 }
 
+func TestUpgradeVerify(t *testing.T) {
+	t.Parallel()
+	dir := unsignedBuild(t)
+	key, other := newUpgradeKey(t), newUpgradeKey(t)
+	requireRefused := func(key upgradeKey, words string) {
+		t.Helper()
+		r := runCtl(t, "upgrade", "verify", dir, "--key", key.publicFile)
+		contains(t, r.err, words)
+		if r.code != exitFailed {
+			t.Errorf("%+v", r)
+		}
+	}
+
+	requireRefused(key, "not signed")
+	runCtl(t, "upgrade", "sign", dir, "--key", key.privateFile)
+	contains(t, runCtl(t, "upgrade", "verify", dir, "--key", key.publicFile).out, "1.2.3 for linux/amd64 is signed")
+	requireRefused(other, upgrade.IDOf(key.public).String())
+
+	if err := os.WriteFile(layout.BlobPath(dir, upgrade.ProgramOf([]byte("program")).Digest), []byte("changed"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	requireRefused(key, "was changed")
+}
+
 func TestUpgrade_Refuses(t *testing.T) {
 	t.Parallel()
 	dir, changed := unsignedBuild(t), unsignedBuild(t)
