@@ -21,7 +21,7 @@ build: ## build fanoutd and fanoutctl into bin/
 ARCHS ?= amd64 arm64
 CLIENTS ?= windows/amd64 darwin/arm64
 .PHONY: package
-package: ## write static programs, .deb, .rpm, a container image and a build for upgrades for ARCHS="amd64 arm64", and fanoutctl for CLIENTS="windows/amd64 darwin/arm64", to dist/
+package: ## write static programs, .deb, .rpm, a container image and a build for upgrades for ARCHS="amd64 arm64", and fanoutctl for CLIENTS="windows/amd64 darwin/arm64", to dist/; SIGNING_KEY and UPGRADE_KEY sign them
 	rm -rf dist
 	$(FAST) GO="$(GO)" $(GO) run ./internal/tools/pack "$(VERSION)" dist $(ARCHS) $(CLIENTS)
 

@@ -48,10 +48,11 @@ func TestPackages_Long(t *testing.T) {
 	}
 	run("go", "run", "./internal/tools/pack", version, dist, "amd64", "arm64")
 	checkPackages(t, dist)
-	deb := filepath.Join(dist, "fanout_1.4.0~rc.1_"+runtime.GOARCH+".deb")
+	deb := filepath.Join(dist, "fanout_1.4.0.rc.1_"+runtime.GOARCH+".deb")
 	run("dpkg-deb", "--extract", deb, root)
 	for _, dir := range []string{"docs", "deploy/ansible", "deploy/helm"} {
-		run("diff", "--recursive", dir, filepath.Join(root, "usr/share/doc/fanout", dir))
+		const linksToSource = `--ignore-matching-lines=/\(\.ci\|cmd\|integration\|internal\|pkg\|proto\)/`
+		run("diff", "--recursive", linksToSource, dir, filepath.Join(root, "usr/share/doc/fanout", dir))
 	}
 	net, home := fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), t.TempDir()
 	at := func(n int) *machine {

@@ -29,13 +29,13 @@ contents:
 - {src: "${DIST}/completions/fanoutctl.zsh", dst: /usr/share/zsh/site-functions/_fanoutctl, expand: true, packager: rpm, file_info: {mode: 0644}}
 - {src: "${DIST}/licenses.txt", dst: /usr/share/doc/fanout/copyright, expand: true, file_info: {mode: 0644}}
 - {src: "${DIST}/fanout.spdx.json", dst: /usr/share/doc/fanout/fanout.spdx.json, expand: true, file_info: {mode: 0644}}
-# Messages name pages such as docs/backup.md.
-- {src: docs, dst: /usr/share/doc/fanout/docs, file_info: {mode: 0644}}
-- {src: README.md, dst: /usr/share/doc/fanout/README.md, file_info: {mode: 0644}}
-- {src: README.zh-CN.md, dst: /usr/share/doc/fanout/README.zh-CN.md, file_info: {mode: 0644}}
-- {src: CHANGELOG.md, dst: /usr/share/doc/fanout/CHANGELOG.md, file_info: {mode: 0644}}
-- {src: SECURITY.md, dst: /usr/share/doc/fanout/SECURITY.md, file_info: {mode: 0644}}
-- {src: CONTRIBUTING.md, dst: /usr/share/doc/fanout/CONTRIBUTING.md, file_info: {mode: 0644}}
+# Messages name pages such as docs/backup.md. MANUAL is a copy whose links work without the source code.
+- {src: "${MANUAL}docs", dst: /usr/share/doc/fanout/docs, expand: true, file_info: {mode: 0644}}
+- {src: "${MANUAL}README.md", dst: /usr/share/doc/fanout/README.md, expand: true, file_info: {mode: 0644}}
+- {src: "${MANUAL}README.zh-CN.md", dst: /usr/share/doc/fanout/README.zh-CN.md, expand: true, file_info: {mode: 0644}}
+- {src: "${MANUAL}CHANGELOG.md", dst: /usr/share/doc/fanout/CHANGELOG.md, expand: true, file_info: {mode: 0644}}
+- {src: "${MANUAL}SECURITY.md", dst: /usr/share/doc/fanout/SECURITY.md, expand: true, file_info: {mode: 0644}}
+- {src: "${MANUAL}CONTRIBUTING.md", dst: /usr/share/doc/fanout/CONTRIBUTING.md, expand: true, file_info: {mode: 0644}}
 - {src: LICENSE, dst: /usr/share/doc/fanout/LICENSE, file_info: {mode: 0644}}
 # The examples that the manual links to.
 - {src: deploy/ansible, dst: /usr/share/doc/fanout/deploy/ansible, file_info: {mode: 0644}}
@@ -63,3 +63,5 @@ deb:
   predepends: [passwd]
 rpm:
   buildhost: localhost # the same for everybody, so that the package is
+  signature:
+    key_file: ${RPM_KEY} # the package is not signed if that is empty

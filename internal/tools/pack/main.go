@@ -1,6 +1,6 @@
 // Pack builds what users install: static programs for Linux, packages for Debian and Red Hat, a container image,
 // a build for upgrades through the tree, fanoutctl for other systems, and lists of their parts and checksums.
-// `make package` runs it. The same commit and the same Go give the same bytes.
+// `make package` runs it. The same commit and the same Go give the same bytes, except for the signatures of OpenPGP.
 package main
 
 import (
@@ -29,7 +29,11 @@ type release struct {
 	clients []client
 	commit  string // "" if it is not known
 	time    time.Time
+	keys    keys
 }
+
+// checksumsFile lists all other files of a release.
+const checksumsFile = "checksums.txt"
 
 // client is a platform that gets only fanoutctl.
 type client struct{ system, arch string }
@@ -69,6 +73,9 @@ func pack(name, dir string, targets []string) error {
 	if err != nil {
 		return err
 	}
+	if r.keys, err = readKeys(os.Getenv); err != nil {
+		return err
+	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
@@ -78,7 +85,8 @@ func pack(name, dir string, targets []string) error {
 		return fmt.Errorf("%s is not empty: choose another directory", dir)
 	}
 	for _, step := range []func() error{
-		r.build, r.completions, r.parts, func() error { return r.packages(sortable) }, r.image, r.upgradeBuild, r.checksums,
+		r.build, r.completions, r.parts, func() error { return r.packages(sortable) }, r.image, r.upgradeBuild,
+		r.checksums, r.signChecksums,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -185,27 +193,58 @@ func (r release) completions() error {
 
 // packages writes the packages for Debian and Red Hat.
 func (r release) packages(sortable string) error {
+	manual, err := os.MkdirTemp("", "fanout-manual-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(manual)
+	if err := r.copyManual(os.DirFS("."), manual); err != nil {
+		return err
+	}
+
 	for _, arch := range r.archs {
+		env := []string{
+			"GOFLAGS=",
+			"ARCH=" + arch,
+			"DIST=" + r.dir,
+			"MANUAL=" + manual + "/",
+			"PACKAGE_VERSION=" + sortable,
+			"SOURCE_DATE_EPOCH=" + strconv.FormatInt(r.time.Unix(), 10),
+			"RPM_KEY=" + r.keys.signingFile,
+			"NFPM_RPM_PASSPHRASE=" + r.keys.passphrase,
+		}
 		for _, format := range []string{"deb", "rpm"} {
-			env := []string{"GOFLAGS=", "ARCH=" + arch, "DIST=" + r.dir, "PACKAGE_VERSION=" + sortable,
-				"SOURCE_DATE_EPOCH=" + strconv.FormatInt(r.time.Unix(), 10)}
 			if _, err := run(env, goCommand(), "tool", "-modfile=tools/go.mod", "nfpm", "package",
 				"--config", "deploy/packages/nfpm.yaml", "--packager", format, "--target", r.dir); err != nil {
 				return err
 			}
 		}
 	}
+	return r.removeTildes()
+}
+
+// removeTildes renames the packages of a release candidate. GitHub would do that, and so break their checksums.
+func (r release) removeTildes() error {
+	entries, err := os.ReadDir(r.dir)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		name := strings.ReplaceAll(entry.Name(), "~", ".")
+		if name == entry.Name() {
+			continue
+		}
+		if err := os.Rename(filepath.Join(r.dir, entry.Name()), filepath.Join(r.dir, name)); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// checksums writes the checksums of all files, for "sha256sum --check". It leaves out the build for upgrades,
-// because signing changes that.
+// checksums writes the checksums of all files, for "sha256sum --check".
 func (r release) checksums() error {
 	var list strings.Builder
 	err := filepath.WalkDir(r.dir, func(path string, d fs.DirEntry, err error) error {
-		if path == r.upgradeDir() {
-			return fs.SkipDir
-		}
 		if err != nil || d.IsDir() {
 			return err
 		}
@@ -225,5 +264,5 @@ func (r release) checksums() error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(r.dir, "checksums.txt"), []byte(list.String()), 0o644)
+	return os.WriteFile(filepath.Join(r.dir, checksumsFile), []byte(list.String()), 0o644)
 }

@@ -25,7 +25,7 @@ const unknown = "NOASSERTION"
 // sourceNotice says how to get the source of the parts. The Mozilla Public License requires that.
 const sourceNotice = `It contains the parts below, without changes. The source code of each is available under its license. That includes
 the parts under the Mozilla Public License (MPL-2.0). To get it, run "go mod download -json MODULE@VERSION" with the
-name and the version of the part. The source code of std is at https://go.dev/dl/.`
+name and the version of the part. The source code of stdlib is at https://go.dev/dl/.`
 
 var (
 	// licenseFile matches the names of files with the license of a module's code, noticeFile those of what to pass on, too.
@@ -101,7 +101,8 @@ func (r release) modules() ([]part, error) {
 	if err != nil {
 		return nil, err
 	}
-	std := part{module: "std", version: toolchain}
+	// Scanners for vulnerabilities know Go's library only by this name.
+	std := part{module: "stdlib", version: toolchain}
 	if err := std.read(strings.TrimSpace(string(root))); err != nil {
 		return nil, err
 	}

@@ -46,7 +46,7 @@ func TestParts(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"github.com/fanout-io/fanout": "Apache-2.0", "std": "BSD-3-Clause", authoritiesModule: "BSD-3-Clause",
+		"github.com/fanout-io/fanout": "Apache-2.0", "stdlib": "BSD-3-Clause", authoritiesModule: "BSD-3-Clause",
 		"github.com/google/go-containerregistry": "Apache-2.0",
 	} {
 		if licenses[name] != want {
@@ -58,7 +58,7 @@ func TestParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		"Apache License", "---- std ", "Copyright 2009 The Go Authors", "go mod download",
+		"Apache License", "---- stdlib ", "Copyright 2009 The Go Authors", "go mod download",
 		"Caleb Spare", // only in zstd/internal/xxhash of github.com/klauspost/compress
 	} {
 		if !strings.Contains(string(text), want) {
