@@ -132,12 +132,13 @@ func (o *observer) upgradeState(
 func (o *observer) failureState(g *catalogv1.RolloutGroup, report *treev1.Upgrade) (state string) {
 	isRetried := isUnreleased(g) && g.GetMoved() > 0
 	isRepeated := slices.Contains(g.GetBefore(), report.GetDigest())
+	wasTriedBefore := isRetried || isRepeated
 	isTakenBack := report.GetState() == treev1.Upgrade_STATE_TAKEN_BACK
 
 	switch {
 	case isRepeated && isTakenBack && isUnreleased(g):
 		return catalog.ObservedStaged // The site tries again when it gets this rollout's release.
-	case (isRetried || isRepeated) && !o.hasCurrentRecord(report):
+	case wasTriedBefore && !o.hasCurrentRecord(report):
 		return catalog.ObservedPending
 	}
 	return catalog.ObservedFailed
@@ -186,7 +187,8 @@ func (o *observer) returnState(site *treev1.SiteHealth, digest string, takesUpgr
 // has not tested the build.
 func (o *observer) confirmsUpgrade(r *catalogv1.Rollout, site *treev1.SiteHealth, digest string) bool {
 	report := site.GetUpgrade()
-	return isRolloutRolledBack(r) || (report.GetDigest() == digest && report.GetVersion() == site.GetVersion())
+	runsBuild := report.GetDigest() == digest && report.GetVersion() == site.GetVersion()
+	return isRolloutRolledBack(r) || runsBuild
 }
 
 // hasCurrentRecord reports whether a site has acted on the newest record of upgrades.

@@ -69,8 +69,9 @@ func (u *Upgrader) isFinal(ctx context.Context, o order, candidate *upgrade.Inst
 	}
 
 	floor := u.Dir.State().Final
-	isFloorFinal := o.final == "" || (floor != nil && floor.Digest == o.final)
-	if isFloorFinal || o.isRunningRolledBack || o.assigned == candidate.Digest {
+	hasFinalBuild := floor != nil && floor.Digest == o.final
+	hasMissedUpgrade := o.final != "" && !hasFinalBuild
+	if !hasMissedUpgrade || o.isRunningRolledBack || o.assigned == candidate.Digest {
 		return false
 	}
 	final, _ := u.load(ctx, o, o.final) // A rollback must not depend on that manifest.
