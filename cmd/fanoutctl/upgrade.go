@@ -59,7 +59,7 @@ If the sites don't have the public key yet, add the result of "fanoutctl upgrade
 	}
 
 	cmd.Flags().StringVar(&keyFile, "key", "", "file with the private key, or - for stdin (required)")
-	cmd.Flags().StringArrayVar(&endorsements, "endorsement", nil, "file in which an older key vouches for a newer one; can be repeated")
+	cmd.Flags().StringArrayVar(&endorsements, "endorsement", nil, "file in which an older key endorses a newer one; can be repeated")
 	requireFlags(cmd, "key")
 	return cmd
 }
@@ -119,8 +119,8 @@ func (a *app) addEndorsements(build *upgrade.Build, names []string) error {
 	for i, key := range endorsed {
 		if build.Verify(upgrade.Keys{key}) != nil {
 			return &advice.Error{
-				What: fmt.Sprintf("--endorsement %s vouches for key %s, which leads to no signature of the build", names[i], upgrade.IDOf(key)),
-				Hint: "Sign with that key, or add the endorsement in which it vouches for the signing key.",
+				What: fmt.Sprintf("--endorsement %s endorses key %s, which leads to no signature of the build", names[i], upgrade.IDOf(key)),
+				Hint: "Sign with that key, or add the endorsement in which it endorses the signing key.",
 			}
 		}
 	}
@@ -161,8 +161,8 @@ func (a *app) upgradeEndorseCommand() *cobra.Command {
 	var keyFile string
 	cmd := &cobra.Command{
 		Use:   "endorse NEW_PUBLIC_KEY --key FILE",
-		Short: "Let a key that the sites have vouch for a new key",
-		Long: `Print a document in which the key of --key vouches for the public key in the file NEW_PUBLIC_KEY. Sites that
+		Short: "Let a key that the sites have endorse a new key",
+		Long: `Print a document in which the key of --key endorses the public key in the file NEW_PUBLIC_KEY. Sites that
 have the first key then accept each build that is signed with the new key and carries this document. Add it
 with "fanoutctl upgrade sign --endorsement".
 
@@ -178,7 +178,7 @@ The document is not secret. It does not expire, and the first key stays valid.`,
 		},
 	}
 
-	cmd.Flags().StringVar(&keyFile, "key", "", "file with the private key that vouches, or - for stdin (required)")
+	cmd.Flags().StringVar(&keyFile, "key", "", "file with the private key that endorses, or - for stdin (required)")
 	requireFlags(cmd, "key")
 	return cmd
 }

@@ -42,7 +42,7 @@ func newUpgradeKey(t *testing.T) upgradeKey {
 	}
 }
 
-// endorse returns the file in which k vouches for another key.
+// endorse returns the file in which k endorses another key.
 func (k upgradeKey) endorse(t *testing.T, other upgradeKey) string {
 	t.Helper()
 	r := runCtl(t, "upgrade", "endorse", other.publicFile, "--key", k.privateFile)

@@ -131,7 +131,7 @@ func (d *Dir) Store(program Program, content io.Reader) (err error) {
 	return nil
 }
 
-// Verify returns an error unless the keys vouch for an installed build, and its file is the signed program.
+// Verify returns an error unless the keys verify an installed build, and its file is the signed program.
 func (d *Dir) Verify(installed *Installed, platform string, keys Keys) error {
 	if err := installed.VerifySignature(platform, keys); err != nil {
 		return err
@@ -145,7 +145,7 @@ func (d *Dir) Verify(installed *Installed, platform string, keys Keys) error {
 	return installed.Program.Verify(file)
 }
 
-// VerifySignature returns an error unless the keys vouch for the version and the program of an installed build.
+// VerifySignature returns an error unless the keys verify the version and the program of an installed build.
 func (i *Installed) VerifySignature(platform string, keys Keys) error {
 	build, err := open(i.Signed)
 	if err != nil {

@@ -65,7 +65,7 @@ func (d *Dir) AfterEnd(now time.Time, digest string, end End) error {
 		return d.takeBack(failure)
 	}
 
-	// A crash that can't be counted could repeat for ever.
+	// A crash that can't be counted could repeat forever.
 	if err := d.Update(func(s *State) { s.Candidate.Crashes++ }); err != nil {
 		return d.takeBack(failure)
 	}

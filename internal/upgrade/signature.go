@@ -19,7 +19,7 @@ import (
 const (
 	// statementType is the type of an envelope that has a Statement in JSON.
 	statementType = "application/vnd.fanout.upgrade.statement.v1+json"
-	// endorsementType is the type of an envelope that has a public key in DER. With it, one key vouches for
+	// endorsementType is the type of an envelope that has a public key in DER. With it, one key endorses
 	// another.
 	endorsementType = "application/vnd.fanout.upgrade.key.v1+der"
 )
@@ -51,7 +51,7 @@ func (s *Signed) With(newer Signed) Signed {
 	return both
 }
 
-// Endorse returns a document in which a key vouches for a new one. A machine that has the first key accepts the
+// Endorse returns a document in which a key endorses a new one. A machine that has the first key accepts the
 // signatures of the new key on each build that carries this document.
 func Endorse(key ed25519.PrivateKey, newKey ed25519.PublicKey) ([]byte, error) {
 	envelope := newEnvelope(endorsementType, derOf(newKey))

@@ -9,7 +9,7 @@ import (
 	"github.com/secure-systems-lab/go-securesystemslib/dsse"
 )
 
-// endorsementOf returns the document in which one key vouches for another.
+// endorsementOf returns the document in which one key endorses another.
 func endorsementOf(t testing.TB, from, to int) []byte {
 	t.Helper()
 	document, err := Endorse(signingKey(from), publicKeys(to)[0])
@@ -58,7 +58,7 @@ func TestSign_Limits(t *testing.T) {
 }
 
 func TestVerify_Endorsements(t *testing.T) {
-	// Key 1 is installed, and key 3 has signed. Each pair is a key and the one for which it vouches.
+	// Key 1 is installed, and key 3 has signed. Each pair is a key and the one that it endorses.
 	tests := []struct {
 		name         string
 		endorsements [][2]int

@@ -199,7 +199,7 @@ func (l *Launcher) machine(blocked *upgrade.BlockedError) *upgrade.Machine {
 
 // check implements upgrade.Machine.CheckProgram.
 func (l *Launcher) check(ctx context.Context, path, version string) error {
-	// A program with another version than its statement would be fetched and started for ever.
+	// A program with another version than its statement would be fetched and started forever.
 	output, err := l.runBriefly(ctx, path, "--version")
 	if err != nil {
 		return err
