@@ -1,5 +1,5 @@
 # Three sites on one machine, to try fanout: headquarters, a province and a city, each with a registry of its own.
-# docs/embedded.md shows how to use it.
+# docs/install/embedded.md shows how to use it.
 name: fanout
 
 x-container: &container

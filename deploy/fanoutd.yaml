@@ -2,7 +2,7 @@
 #
 #   fanoutd --config /etc/fanout/fanoutd.yaml --check
 #
-# Lines with a # before the key are settings that some sites need. docs/configuration.md explains every key.
+# Lines with a # before the key are settings that some sites need. docs/reference/configuration.md explains every key.
 
 site: hq-a                                   # unique in the whole tree
 group: hq                                    # below headquarters the whole path: hq/guangdong/shenzhen
@@ -22,7 +22,7 @@ fabric:                                      # for members, groups below, and fa
   #parents: [gd-a.example.com:7400]          # below headquarters: all agents of the group above
 
 registry:
-  type: harbor                               # or oci, embedded, none: see docs/configuration.md#registry
+  type: harbor                               # or oci, embedded, none: see docs/reference/configuration.md#registry
   url: https://harbor.example.com
   username: robot$fanout
   passwordFile: /etc/fanout/registry-password

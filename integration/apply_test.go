@@ -36,7 +36,7 @@ echo '{apiVersion: fanout/v1, kind: Policy, metadata: {name: pay},
 
 const payWarning = "pay/** no longer needs an approval; the next push goes live"
 
-// TestApply_Pipeline runs the script of docs/settings.md for two commits, the older one last. A third
+// TestApply_Pipeline runs the script of docs/operate/settings.md for two commits, the older one last. A third
 // commit changes no settings, and has no job.
 func TestApply_Pipeline(t *testing.T) {
 	if _, err := exec.LookPath("git"); err != nil {

@@ -47,7 +47,7 @@ func TestDowngrade_Long(t *testing.T) {
 
 // installRelease installs headquarters and two cities with the programs in a directory.
 func installRelease(t *testing.T, programs string) *operated {
-	o := newOperated(t, "upgrade.md", "members.md")
+	o := newOperated(t, "upgrade.md", "operate/members.md")
 	o.at("hq-a").installed = programs
 	o.initHeadquarters()
 	for _, site := range []string{"city", "other"} {

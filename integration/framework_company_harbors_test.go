@@ -1,4 +1,4 @@
-// This file has the four Harbors of docs/production-harbor.md. They are doubles, unless a flag names a program that starts real ones.
+// This file has the four Harbors of docs/start/production-harbor.md. They are doubles, unless a flag names a program that starts real ones.
 
 package integration
 

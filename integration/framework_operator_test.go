@@ -92,7 +92,7 @@ func (m *machine) initAtTerminal(home string) *typist {
 	return atTerminal(m.t, cmd)
 }
 
-// operated is a tree whose operator follows docs/members.md and docs/backup.md.
+// operated is a tree whose operator follows docs/operate/members.md and docs/operate/backup.md.
 type operated struct {
 	t                    *testing.T
 	subnet, home, manual string

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// foundAgain does what docs/members.md says for a group that lost its majority for good: it stops the
+// foundAgain does what docs/operate/members.md says for a group that lost its majority for good: it stops the
 // agents, moves their data about the group away, and starts them.
 func foundAgain(t *testing.T, group ...*site) {
 	t.Helper()

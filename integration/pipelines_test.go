@@ -15,10 +15,10 @@ import (
 	"github.com/google/go-containerregistry/pkg/name"
 )
 
-// pipelinePage returns the submatches of an expression in a section of docs/pipelines.md.
+// pipelinePage returns the submatches of an expression in a section of docs/release/pipelines.md.
 func pipelinePage(t *testing.T, heading, expression string) [][]string {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "docs", "pipelines.md"))
+	page, err := os.ReadFile(filepath.Join("..", "docs", "release/pipelines.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func runJob(t *testing.T, dir, script string, env ...string) string {
 	return string(out)
 }
 
-// TestPipelines runs the commands of docs/pipelines.md, as a user who may only publish.
+// TestPipelines runs the commands of docs/release/pipelines.md, as a user who may only publish.
 func TestPipelines(t *testing.T) {
 	t.Parallel()
 	subnet, home := fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), t.TempDir()

@@ -11,7 +11,7 @@ func TestProcedures_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	o := newOperated(t, "members.md", "backup.md")
+	o := newOperated(t, "operate/members.md", "operate/backup.md")
 	o.initHeadquarters()
 	for _, s := range [][2]string{{"hq/gd", "gd-a"}, {"hq/hn", "hn-a"}, {"hq/shop", "shop"}, {"hq/gd/sz", "sz-a"}} {
 		o.join(s[1], "fanoutctl token create --group "+s[0]+" --site "+s[1])

@@ -22,7 +22,7 @@ var (
 )
 
 const (
-	harborWalkPage = "production-harbor.md"
+	harborWalkPage = "start/production-harbor.md"
 
 	// These are headings of the pages.
 	withOneMaster  = "With one master"
@@ -32,8 +32,8 @@ const (
 
 var harborWalkSites = []string{"hq-a", "hq-b", "hq-c", "gd-a", "sz-a"}
 
-// TestProductionHarbor_TwoMasters_Long follows docs/production-harbor.md beside a Harbor that is in use. It then loses a master as
-// docs/emergencies.md shows, and removes fanout again.
+// TestProductionHarbor_TwoMasters_Long follows docs/start/production-harbor.md beside a Harbor that is in use. It then loses a master as
+// docs/fix/emergencies.md shows, and removes fanout again.
 func TestProductionHarbor_TwoMasters_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
@@ -43,7 +43,7 @@ func TestProductionHarbor_TwoMasters_Long(t *testing.T) {
 	w.requireImagesAt("harbor-a", "harbor-b", "harbor-gd", "harbor-sz")
 	w.keepIfAsked()
 
-	w.follow("emergencies.md", func(h heading) bool { return h.section == masterFails })
+	w.follow("fix/emergencies.md", func(h heading) bool { return h.section == masterFails })
 	w.images = append(w.images, "shop/web:1.1")
 	w.requireImagesAt("harbor-a", "harbor-b", "harbor-gd", "harbor-sz")
 
@@ -55,7 +55,7 @@ func TestProductionHarbor_TwoMasters_Long(t *testing.T) {
 }
 
 // TestProductionHarbor_OneMaster_Long follows the other choice of that page. It then adds the second master, as
-// docs/two-masters.md shows.
+// docs/install/two-masters.md shows.
 func TestProductionHarbor_OneMaster_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
@@ -65,9 +65,9 @@ func TestProductionHarbor_OneMaster_Long(t *testing.T) {
 	w.requireImagesAt("harbor-a", "harbor-gd", "harbor-sz")
 	w.keepIfAsked()
 
-	w.follow("two-masters.md", func(h heading) bool { return h.section == "From one master to two" })
+	w.follow("install/two-masters.md", func(h heading) bool { return h.section == "From one master to two" })
 	w.follow(harborWalkPage, func(h heading) bool { return h.isStep(7, 7) })
-	w.follow("production.md", func(h heading) bool { return h.isStep(10, 10) })
+	w.follow("start/production.md", func(h heading) bool { return h.isStep(10, 10) })
 	w.requireImagesAt("harbor-a", "harbor-b", "harbor-gd", "harbor-sz")
 	if robots := w.harbors.robots("harbor-a"); slices.Contains(robots, "robot$fanout-hq-b") {
 		t.Errorf("the first master still has the robot of hq-b: %q", robots)
@@ -169,7 +169,7 @@ func (w *harborWalk) installWithout(otherChoice string) {
 	w.requireNothingOldHasMoved()
 	followSteps(5, 10)
 	w.images = append(w.images, "shop/web:1.0")
-	w.follow("production.md", func(h heading) bool { return h.isStep(8, 10) })
+	w.follow("start/production.md", func(h heading) bool { return h.isStep(8, 10) })
 
 	w.requireStartedOnce(harborWalkSites)
 	w.requireLoginAtCity()

@@ -61,7 +61,7 @@ type disaster struct {
 }
 
 func newDisaster(t *testing.T) *disaster {
-	d := &disaster{operated: newOperated(t, "backup.md"), hq: "hq-a"}
+	d := &disaster{operated: newOperated(t, "operate/backup.md"), hq: "hq-a"}
 	d.initHeadquarters()
 	for _, s := range [][2]string{
 		{"hq/gd", "gd-a"}, {"hq/gd/sz", "sz-a"}, {"hq/gd/zh", "zh-a"}, {"hq", "hq-b"}, {"hq", "hq-c"}, {"hq/gd", "gd-b"}, {"hq/gd", "gd-c"},

@@ -29,7 +29,7 @@ func TestReferenceProblems_Long(t *testing.T) {
 	}
 }
 
-// finishManual follows "Keep the backups and the root key elsewhere" of docs/production.md.
+// finishManual follows "Keep the backups and the root key elsewhere" of docs/start/production.md.
 func (r *referenceTree) finishManual() {
 	first := r.machines["hq-a"]
 	r.carol.appendFile("root/root.key", first.run("cat /etc/fanout/trust/root.key"))

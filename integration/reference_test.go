@@ -131,7 +131,7 @@ func (w *referenceWork) repeat(do func() error) (stop func()) {
 	return stop
 }
 
-// job is one run of the pipeline, with the commands of docs/pipelines.md. None of them is tried twice.
+// job is one run of the pipeline, with the commands of docs/release/pipelines.md. None of them is tried twice.
 func (w *referenceWork) job() (err error) {
 	build, numbers := fmt.Sprint("shop/web:", w.jobs.Load()+1), map[string]int{}
 	for _, ref := range []string{movingRef, movingRef, movingRef, build} {
@@ -155,7 +155,7 @@ func (w *referenceWork) job() (err error) {
 	return nil
 }
 
-// releaseWhileCanaryIsOff promotes with the first plan of docs/rollouts.md. The other city gets nothing until the canary
+// releaseWhileCanaryIsOff promotes with the first plan of docs/release/rollouts.md. The other city gets nothing until the canary
 // is back, and then the rollout continues by itself.
 func (w *referenceWork) releaseWhileCanaryIsOff() {
 	const build, canary = "shop/web:canary", "hq/guangdong/shenzhen"

@@ -19,7 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
-// This file builds the reference tree beside Harbor, with "harbor setup" as docs/harbor.md shows it.
+// This file builds the reference tree beside Harbor, with "harbor setup" as docs/install/harbor.md shows it.
 // It writes no configuration.
 // The hosts have no systemd, so agents are started and restarted as the manual says for that case.
 
@@ -146,7 +146,7 @@ func (r *referenceTree) joinBelow(admin *host, group, site string) {
 	admin.waitOutput("fanoutctl tree", site+` .* synced`)
 }
 
-// removeLost follows "A member of headquarters is lost" of docs/emergencies.md at another member.
+// removeLost follows "A member of headquarters is lost" of docs/fix/emergencies.md at another member.
 func (r *referenceTree) removeLost(site string, at *siteHost) {
 	at.run("fanoutctl ca revoke site " + site)
 	at.run("fanoutctl member remove " + site)

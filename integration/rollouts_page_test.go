@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// rolloutsPageSettings are the policy and the plan that docs/rollouts.md assumes.
+// rolloutsPageSettings are the policy and the plan that docs/release/rollouts.md assumes.
 const rolloutsPageSettings = `apiVersion: fanout/v1
 kind: Policy
 metadata: {name: releases}
@@ -23,10 +23,10 @@ spec:
   - {name: all, groups: ["**"]}
 `
 
-// TestRolloutsPage types the commands of docs/rollouts.md at a terminal, in their order and with the files of the page.
+// TestRolloutsPage types the commands of docs/release/rollouts.md at a terminal, in their order and with the files of the page.
 func TestRolloutsPage(t *testing.T) {
 	t.Parallel()
-	doc, err := os.ReadFile(filepath.Join("..", "docs", "rollouts.md"))
+	doc, err := os.ReadFile(filepath.Join("..", "docs", "release/rollouts.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

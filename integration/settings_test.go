@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// TestSettingsAndStatus follows docs/settings.md with the example directory, and a release with `status`.
+// TestSettingsAndStatus follows docs/operate/settings.md with the example directory, and a release with `status`.
 func TestSettingsAndStatus(t *testing.T) {
 	t.Parallel()
 	issue := newAuthorityIn(t, filepath.Join(t.TempDir(), "ca"))

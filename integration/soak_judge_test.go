@@ -157,7 +157,7 @@ func judgeRef(ref string, ops []operation, now change, conflicts []conflict) err
 	}
 	switch {
 	case newest.kind == pushBack, !newest.kind.pushes():
-		return nil // a digest that was replaced counts as old, and a push wins against a deletion: see docs/deletions.md
+		return nil // a digest that was replaced counts as old, and a push wins against a deletion: see docs/operate/deletions.md
 	case slices.Contains(conflicts, conflict{ref, newest.digest, winnerSite(newest)}):
 		return nil
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
-// TestStandby_Long follows docs/standby.md, from init to a fix that reaches a city.
+// TestStandby_Long follows docs/operate/backup.md#a-standby-for-headquarters, from init to a fix that reaches a city.
 func TestStandby_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it runs five agents")

@@ -193,7 +193,7 @@ func (s *session) follow(steps []step) {
 	}
 }
 
-// TestTutorial_Long types the commands of docs/tutorial.md into a shell, and compares their output with the page. Before
+// TestTutorial_Long types the commands of docs/start/tutorial.md into a shell, and compares their output with the page. Before
 // the tutorial cleans up, the test follows the other pages that use its tree.
 func TestTutorial_Long(t *testing.T) {
 	if testing.Short() {
@@ -204,14 +204,14 @@ func TestTutorial_Long(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-o", tools, "github.com/google/go-containerregistry/cmd/crane").CombinedOutput(); err != nil {
 		t.Fatalf("building crane: %v\n%s", err, out)
 	}
-	tutorial := pageSteps(t, "tutorial.md")
+	tutorial := pageSteps(t, "start/tutorial.md")
 	cleanUp := slices.IndexFunc(tutorial, func(x step) bool { return strings.HasPrefix(x.command, "kill ") })
 	if cleanUp < 0 {
 		t.Fatal("the tutorial does not stop its agents")
 	}
 	// region.md is the last, because its reader becomes an operator, who may not publish.
 	var others []step
-	for _, page := range []string{"publish.md", "release.md", "retention.md", "deletions.md", "region.md"} {
+	for _, page := range []string{"release/publish.md", "release/release.md", "operate/retention.md", "operate/deletions.md", "operate/region.md"} {
 		others = append(others, pageSteps(t, page)...)
 	}
 	newSession(t, binaries+":"+tools).follow(slices.Insert(tutorial, cleanUp, others...))

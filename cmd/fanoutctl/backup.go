@@ -31,7 +31,7 @@ archive goes to stdout, which must not be a terminal, and all text goes to stder
 
 Run the command on the machine or in the pod of an agent of headquarters, as root or as the agent's
 user. To restore, run "fanoutctl restore FILE" on the new machine, start the agent, and run
-"fanoutctl restore --finish". docs/backup.md has all steps.`,
+"fanoutctl restore --finish". docs/operate/backup.md has all steps.`,
 		Example: `  fanoutctl backup /backup/headquarters.tar
   kubectl -n fanout exec hq-0 -- fanoutctl backup - > headquarters.tar`,
 		Args:              argsBetween(1, 1, "one FILE"),

@@ -84,7 +84,7 @@ func (a *app) protectFile(name string, newCatalog *checkedCatalog) error {
 func keptFileError(reason string) error {
 	return &advice.Error{
 		What: reason,
-		Hint: "The file was kept. If headquarters has lost its data, restore it: see docs/backup.md.\n" +
+		Hint: "The file was kept. If headquarters has lost its data, restore it: see docs/operate/backup.md.\n" +
 			"To save the agent's catalog anyway, move the file away, or name another one.",
 	}
 }

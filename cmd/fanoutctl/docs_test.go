@@ -92,12 +92,12 @@ func TestDocs_CommandsParse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reference, err := filepath.Glob(filepath.Join("..", "..", "docs", "reference", "*.md"))
+	inFolders, err := filepath.Glob(filepath.Join("..", "..", "docs", "*", "*.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	n := 0
-	for _, file := range slices.Concat(files, reference, []string{filepath.Join("..", "..", "README.md")}) {
+	for _, file := range slices.Concat(files, inFolders, []string{filepath.Join("..", "..", "README.md")}) {
 		for heading, commands := range shown(t, file) {
 			for _, c := range commands {
 				n++
@@ -117,10 +117,10 @@ func TestDocs_CommandsParse(t *testing.T) {
 	}
 }
 
-// TestDocs_Steering: the commands that steer a rollout can be typed as docs/rollouts.md has them.
+// TestDocs_Steering: the commands that steer a rollout can be typed as docs/release/rollouts.md has them.
 func TestDocs_Steering(t *testing.T) {
 	n := 0
-	for _, row := range rows(section(t, "rollouts.md", "Steer a rollout")) {
+	for _, row := range rows(section(t, "release/rollouts.md", "Steer a rollout")) {
 		for _, c := range regexp.MustCompile("`([^`]+ REF[^`]*)`").FindAllStringSubmatch(row[0], -1) {
 			n++
 			if err := parses(words("rollout " + strings.TrimPrefix(c[1], "rollout "))); err != nil {
@@ -167,7 +167,7 @@ func rows(text string) (out [][]string) {
 
 // TestDocs_Questions: each everyday question of an operator has a command, which can be typed as it stands there.
 func TestDocs_Questions(t *testing.T) {
-	questions := rows(section(t, "operations.md", "Everyday questions"))
+	questions := rows(section(t, "fix/troubleshooting.md", "Everyday questions"))
 	if len(questions) == 0 {
 		t.Error("no question was found")
 	}

@@ -69,7 +69,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 			if pod.Find(a.env) != nil {
 				return &advice.Error{
 					What: "a pod takes Harbor's account from a secret, which this command can't write",
-					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md.",
+					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/install/kubernetes.md.",
 				}
 			}
 

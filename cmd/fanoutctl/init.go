@@ -124,7 +124,7 @@ gets the key, too, and keeps its other keys. See docs/upgrade.md#upgrade-through
 In a script, add --if-missing. The command then also succeeds if the site exists and matches the flags, and
 starts its service if needed. With -o json, "changed" says whether it did anything.
 
-In a pod of the Helm chart, the chart's values describe the site: see docs/kubernetes.md.`,
+In a pod of the Helm chart, the chart's values describe the site: see docs/install/kubernetes.md.`,
 		Example: `  fanoutctl init
   fanoutctl init --site hq-a --registry-host hq.example.com
   fanoutctl init --site hq-a --registry https://harbor.example.com --harbor-setup

@@ -64,9 +64,9 @@ On a terminal, a preview of more than 30 sites starts with those that are not re
 the others. With --all, the preview lists every ref, group and site.
 
 With --wait, the command watches the rollout like "fanoutctl rollout watch". If a rollout with the
-same images and plan is running, it waits for that one, so a job can be repeated. docs/rollouts.md
-describes plans. If TRACEPARENT is set, for example by a CI pipeline, the promotion is recorded as
-part of that trace.
+same images and plan is running, it waits for that one, so a job can be repeated.
+docs/release/rollouts.md describes plans. If TRACEPARENT is set, for example by a CI pipeline, the
+promotion is recorded as part of that trace.
 
 Exit codes with --wait: 0 succeeded; 1 failed, aborted or rolled back; 3 succeeded, except for
 groups that were offline, skipped or failed; 5 timed out (--timeout), and the rollout continues.

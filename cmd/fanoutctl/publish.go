@@ -47,7 +47,7 @@ covers the signatures and other referrers that headquarters' registries had when
 To wait for fewer sites, add --group, --min or --skip-offline. The output names the sites that were
 left out; they still get the image. With both --skip-offline and --min, all sites that are online
 must have the image, and they must be at least that many. In a staged repository, add --staged to
-wait for the content instead of the tag. docs/pipelines.md has complete jobs.
+wait for the content instead of the tag. docs/release/pipelines.md has complete jobs.
 
 With --skip-offline, a site below that keeps the whole image counts as a copy in place of an offline
 registry of headquarters. The output names it. If there is no such site, the exit code is 1.
@@ -69,7 +69,7 @@ reported and skipped. If an image fails, the others are still pinned, and the ex
 
 If a policy requires a verifier, the command fails unless that verifier admits the image. With
 --wait, it waits until it does, for example for a signature. With --admit, an admin admits one digest
-in place of all verifiers, and the audit log keeps the reason. See docs/trusted-images.md.
+in place of all verifiers, and the audit log keeps the reason. See docs/release/trusted-images.md.
 
 If TRACEPARENT is set, for example by a CI pipeline, the publish is recorded as part of that
 trace.

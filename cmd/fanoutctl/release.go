@@ -28,7 +28,7 @@ func (a *app) releaseCommand() *cobra.Command {
 		Use:   "release",
 		Short: "Roll out a product from a release file",
 		Long: `A release file lists the images of one version of a product, and the plan by which they reach the
-groups. Keep it in git, so that each release is reviewed. docs/rollouts.md describes its keys.`,
+groups. Keep it in git, so that each release is reviewed. docs/reference/files.md has its keys.`,
 		Example: `  fanoutctl release diff -f shop.yaml
   fanoutctl release apply -f shop.yaml --yes --wait
   fanoutctl release status -f shop.yaml`,

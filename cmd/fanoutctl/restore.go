@@ -59,7 +59,7 @@ func (a *app) restoreCommand() *cobra.Command {
    there. It refuses while the old headquarters answers.
 
 A headquarters that finds its dataDir empty waits for its disk or for a restore. With --fresh it
-starts an empty catalog instead, without policies, roles and revocations. docs/backup.md says more.`,
+starts an empty catalog instead, without policies, roles and revocations. docs/operate/backup.md says more.`,
 		Example: `  fanoutctl restore /backup/headquarters.tar
   fanoutctl restore --finish
   kubectl -n fanout exec -i hq-0 -- fanoutctl restore - < headquarters.tar`,
@@ -256,7 +256,7 @@ func (a *app) warnOfMissingAddress(cfg *config.Config) {
 	}
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		fmt.Fprintf(a.stderr, "Warning: this machine lacks the address %s, so the agent can't start, and the provinces can't find it.\n"+
-			"Give it that address. Or correct its configuration, and fabric.parents in each province: see docs/members.md#change-addresses\n",
+			"Give it that address. Or correct its configuration, and fabric.parents in each province: see docs/operate/members.md#change-addresses\n",
 			address.Addr())
 	}
 }

@@ -80,7 +80,7 @@ func (a *app) addFromStandbyFlags(cmd *cobra.Command, finishOptions *finishFlags
 	cmd.Long += `
 
 With --from-standby, the standby on this machine becomes headquarters, and no FILE is needed. The flags for
-its registry are those of "fanoutctl init". See docs/standby.md.`
+its registry are those of "fanoutctl init". See docs/operate/backup.md#a-standby-for-headquarters.`
 
 	checkArgs := cmd.Args
 	run := cmd.RunE

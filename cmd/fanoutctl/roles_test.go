@@ -16,10 +16,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// documentedRoles returns the role for each command that docs/security.md lists, in a province or at headquarters.
+// documentedRoles returns the role for each command that docs/operate/security.md lists, in a province or at headquarters.
 func documentedRoles(t *testing.T, atHeadquarters bool) map[string]string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/security.md")
+	text, err := os.ReadFile("../../docs/operate/security.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func TestRoles_AsDocumented(t *testing.T) {
 			}
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("in %s: -docs/security.md +access.Methods\n%s", group, diff)
+			t.Errorf("in %s: -docs/operate/security.md +access.Methods\n%s", group, diff)
 		}
 	}
 	listed := append(slices.Collect(maps.Values(commandMethods)), "SetGroupConfigs") // apply calls it at older agents

@@ -26,8 +26,8 @@ func (a *app) rolloutCommand() *cobra.Command {
 		Use:   "rollout",
 		Short: "Show and control rollouts",
 		Long: `A rollout is a promotion in progress. It follows its plan; use these commands to watch it, and to
-pause, abort or roll it back. docs/rollouts.md describes the phases of a rollout and how to handle
-problems.
+pause, abort or roll it back. docs/release/rollouts.md describes the phases of a rollout and how to
+handle problems.
 
 In place of an ID, you can write its first three or more characters, or a ref such as prod/web:live.
 A ref stands for its newest rollout. It is refused if an older rollout of that ref is still active.`,

@@ -48,7 +48,7 @@ With --helm, the line is for a Kubernetes cluster, where each pod is a site. Wit
 of one pod. Without it, it adds a pod to that release, or lets one join again.
 
 With --standby, the site keeps a copy of the catalog and of the keys of headquarters at another place, and can
-replace it: see docs/standby.md.
+replace it: see docs/operate/backup.md#a-standby-for-headquarters.
 
 With --user, the line gives a person or a pipeline a certificate. Only an admin of headquarters can create it.
 The access file decides which roles the user has.

@@ -19,7 +19,7 @@ func (a *app) whereCommand() *cobra.Command {
 it should have, the bytes left to fetch, and why it is not delivered. Sites are asked what their
 registries have now; a line below the table names those that did not answer.
 
-If clusters report what they run (docs/deploy.md), a second table shows which images of the
+If clusters report what they run (docs/release/deploy.md), a second table shows which images of the
 repository run in each cluster, and whether they are healthy.
 
 On a terminal, a table of more than 30 sites shows the sites with a problem first, and only counts

@@ -1,4 +1,4 @@
-# Installs the sites of the inventory that do not exist yet. It never upgrades one. See docs/ansible.md.
+# Installs the sites of the inventory that do not exist yet. It never upgrades one. See docs/install/ansible.md.
 - name: Install fanout
   hosts: fanout
   become: true

@@ -1,4 +1,4 @@
-# An example. Each host is a site, and has the site's name. docs/ansible.md lists all variables.
+# An example. Each host is a site, and has the site's name. docs/install/ansible.md lists all variables.
 fanout:
   hosts:
     hq-a: {ansible_host: hq-a.example.com, fanout_host: hq-a.example.com, fanout_group: hq, fanout_registry_host: hq-a.example.com}

@@ -1,4 +1,4 @@
-# Makes the robots of all Harbors follow the pull accounts. A site that fails stops no other. See docs/ansible.md.
+# Makes the robots of all Harbors follow the pull accounts. A site that fails stops no other. See docs/install/ansible.md.
 - name: Set up the pull accounts at the Harbors
   hosts: fanout
   become: true

@@ -1,5 +1,5 @@
 # Follows the steps of docs/upgrade.md, in batches. A failure stops it, and an unreachable site does not.
-# See docs/ansible.md.
+# See docs/install/ansible.md.
 - name: Upgrade fanout
   hosts: fanout
   become: true

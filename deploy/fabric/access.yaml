@@ -1,4 +1,4 @@
-# Who may do what. Replace the names by those of your users: docs/security.md.
+# Who may do what. Replace the names by those of your users: docs/operate/security.md.
 apiVersion: fanout/v1
 kind: Access
 metadata: {name: access}

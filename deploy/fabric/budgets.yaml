@@ -1,4 +1,4 @@
-# The first budget that selects a group applies, so a specific one comes first: docs/links.md.
+# The first budget that selects a group applies, so a specific one comes first: docs/operate/links.md.
 # If a city has a satellite link, remove the comment signs, and name its group.
 # apiVersion: fanout/v1
 # kind: Budget

@@ -1,4 +1,4 @@
-# What the cities get. A key in a site's own file wins over these documents: docs/settings.md.
+# What the cities get. A key in a site's own file wins over these documents: docs/operate/settings.md.
 apiVersion: fanout/v1
 kind: Group
 metadata: {name: cities}

@@ -1,4 +1,4 @@
-# Images of the shop wait for a promotion, which goes out in two waves: docs/rollouts.md.
+# Images of the shop wait for a promotion, which goes out in two waves: docs/release/rollouts.md.
 apiVersion: fanout/v1
 kind: Policy
 metadata: {name: shop}

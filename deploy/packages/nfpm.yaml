@@ -29,7 +29,7 @@ contents:
 - {src: "${DIST}/completions/fanoutctl.zsh", dst: /usr/share/zsh/site-functions/_fanoutctl, expand: true, packager: rpm, file_info: {mode: 0644}}
 - {src: "${DIST}/licenses.txt", dst: /usr/share/doc/fanout/copyright, expand: true, file_info: {mode: 0644}}
 - {src: "${DIST}/fanout.spdx.json", dst: /usr/share/doc/fanout/fanout.spdx.json, expand: true, file_info: {mode: 0644}}
-# Messages name pages such as docs/backup.md. MANUAL is a copy whose links work without the source code.
+# Messages name pages such as docs/operate/backup.md. MANUAL is a copy whose links work without the source code.
 - {src: "${MANUAL}docs", dst: /usr/share/doc/fanout/docs, expand: true, file_info: {mode: 0644}}
 - {src: "${MANUAL}README.md", dst: /usr/share/doc/fanout/README.md, expand: true, file_info: {mode: 0644}}
 - {src: "${MANUAL}README.zh-CN.md", dst: /usr/share/doc/fanout/README.zh-CN.md, expand: true, file_info: {mode: 0644}}

@@ -21,7 +21,7 @@ type city struct {
 	app    v1.Image // team/app:1
 }
 
-// TestCity follows docs/kubernetes.md, and then takes the city through its later years.
+// TestCity follows docs/install/kubernetes.md, and then takes the city through its later years.
 func TestCity(t *testing.T) {
 	c := &city{cluster: startCluster(t)}
 	for _, step := range []struct {

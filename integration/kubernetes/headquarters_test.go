@@ -12,8 +12,8 @@ import (
 	"github.com/fanout-io/fanout/internal/testing/kube"
 )
 
-// TestHeadquarters installs a headquarters as docs/kubernetes.md says, with a province in the same cluster. It then loses
-// all of headquarters, and restores it as docs/backup.md says.
+// TestHeadquarters installs a headquarters as docs/install/kubernetes.md says, with a province in the same cluster. It then loses
+// all of headquarters, and restores it as docs/operate/backup.md says.
 func TestHeadquarters(t *testing.T) {
 	c := startCluster(t)
 	c.AddName("hq.example.com", kube.NodeIP)

@@ -8,7 +8,7 @@ import (
 )
 
 // TestFromSecretsToTokens installs three pods with certificates from "ca issue", and then changes their release to tokens
-// as docs/kubernetes.md says.
+// as docs/install/kubernetes.md says.
 func TestFromSecretsToTokens(t *testing.T) {
 	c := &city{cluster: startCluster(t)}
 	c.startHeadquarters()

@@ -1,4 +1,4 @@
-# The comments of docs/production*.md and docs/emergencies.md use these functions to prepare what the pages show.
+# The comments of docs/start/production*.md and docs/fix/emergencies.md use these functions to prepare what the pages show.
 # The tests of those pages run them on hosts whose files are in memory.
 
 registry=${registry:-hq-a.example.com:5000}

@@ -20,7 +20,7 @@
 //
 // The files and names in this list are in pkg/catalog. "The machine" is its state machine, which applies the
 // commands of the log. The machine's clock is a time in that state, not the clock of a computer.
-// docs/glossary.md explains the other terms.
+// docs/reference/glossary.md explains the other terms.
 //
 // Level 0 has the rules of the first version of fanout.
 //

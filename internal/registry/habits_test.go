@@ -32,7 +32,7 @@ func TestSuite_Habits_Long(t *testing.T) {
 	}
 }
 
-// shownBy lists the rows of docs/registries.md whose registries have a habit. "any" means a habit of no known
+// shownBy lists the rows of docs/install/registries.md whose registries have a habit. "any" means a habit of no known
 // product.
 var shownBy = map[string]string{
 	"NoParts405": "Google Artifact Registry", "NoParts400": "any", "NoParts404": "any", "NoParts416": "any",
@@ -52,7 +52,7 @@ var shownBy = map[string]string{
 // TestHabits_Documented: each habit has its row in the docs, and so has each product that is also tested as a
 // process.
 func TestHabits_Documented(t *testing.T) {
-	page, err := os.ReadFile("../../docs/registries.md")
+	page, err := os.ReadFile("../../docs/install/registries.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func TestHabits_Documented(t *testing.T) {
 		registrytest.UploadHabits, registrytest.ManifestHabits, registrytest.TagHabits} {
 		for name := range habits {
 			if row, known := shownBy[name]; !known || row != "any" && rows[row] == "" {
-				t.Errorf("habit %s: docs/registries.md has no row %q", name, row)
+				t.Errorf("habit %s: docs/install/registries.md has no row %q", name, row)
 			}
 		}
 	}

@@ -29,7 +29,7 @@ const distributionEnv = "FANOUT_TEST_DISTRIBUTION"
 type product struct {
 	// program is searched in PATH; empty: this test binary. from says where to get it.
 	program, from string
-	// row is the product's row in docs/registries.md.
+	// row is the product's row in docs/install/registries.md.
 	row string
 	// config returns the configuration file for a folder, and args the arguments for that file.
 	config func(dir string, deletes bool) string

@@ -88,7 +88,7 @@ func TestDamage_LoneHeadquartersLosesItsStore(t *testing.T) {
 	})
 }
 
-// The test follows the steps of docs/operations.md.
+// The test follows the steps of docs/fix/disk.md.
 func TestDamage_GroupNeedsTheLog(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, append(new(disk).specs("hq", "hq-a"), new(disk).specs("hq/gd", "gd-a", "gd-b")...)...)

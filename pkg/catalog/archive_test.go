@@ -186,7 +186,7 @@ func largeRollout(t testing.TB) *catalogv1.Rollout {
 	return r
 }
 
-// TestArchive_Size: the archive has space for as many rollouts as docs/rollouts.md says.
+// TestArchive_Size: the archive has space for as many rollouts as docs/release/rollouts.md says.
 func TestArchive_Size(t *testing.T) {
 	t.Parallel()
 	r := largeRollout(t)

@@ -3,7 +3,7 @@
 //
 // The state contains the records, each of which defines the image that a ref (a repository and a tag) should
 // have. It also contains the group's position in the catalog of headquarters, its members and settings, and the
-// groups below it. At headquarters it contains the rollouts and the delivery policies, too. docs/glossary.md
+// groups below it. At headquarters it contains the rollouts and the delivery policies, too. docs/reference/glossary.md
 // explains the terms, and DESIGN.md the model.
 //
 // The package is neither a store nor a protocol: it does no I/O, reads no clock, starts no goroutine and uses

@@ -43,7 +43,7 @@ const (
 	DefaultHTTPListen = "127.0.0.1:7402"
 )
 
-// Config is the configuration of an agent. docs/configuration.md describes each key.
+// Config is the configuration of an agent. docs/reference/configuration.md describes each key.
 type Config struct {
 	// Site is the name of this site, which is one registry and the agent beside it.
 	Site string `yaml:"site"`

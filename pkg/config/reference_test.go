@@ -17,10 +17,10 @@ import (
 
 var code = regexp.MustCompile("`([^`]+)`")
 
-// reference returns the default of each key in the tables of docs/configuration.md.
+// reference returns the default of each key in the tables of docs/reference/configuration.md.
 func reference(t *testing.T) map[string]string {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "configuration.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference/configuration.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,12 +46,12 @@ func TestReference_Keys(t *testing.T) {
 	defaults, keys := reference(t), surface.YAML(reflect.TypeFor[config.Config]())
 	for key, kind := range keys {
 		if _, listed := defaults[key]; !listed && kind[0] != "object" && !strings.HasSuffix(key, "]") && !strings.HasSuffix(key, "}") && key != "notify" && key != "verifiers" && key != "rollouts.logins" && key != "subscribe.tags.rules" {
-			t.Errorf("docs/configuration.md lacks %s", key)
+			t.Errorf("docs/reference/configuration.md lacks %s", key)
 		}
 	}
 	for key := range defaults {
 		if keys[key] == nil {
-			t.Errorf("docs/configuration.md has %s, which the parser does not know", key)
+			t.Errorf("docs/reference/configuration.md has %s, which the parser does not know", key)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestReference_Defaults(t *testing.T) {
 		switch value {
 		case "":
 			if v := field(reflect.ValueOf(*base), path); v.IsValid() && !v.IsZero() {
-				t.Errorf("docs/configuration.md has no default for %s, which is %v", key, v)
+				t.Errorf("docs/reference/configuration.md has no default for %s, which is %v", key, v)
 			}
 		case "required":
 			_, hq := config.Parse("f.yaml", edited(t, embedded, path, nil), none)

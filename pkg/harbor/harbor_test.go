@@ -44,7 +44,7 @@ func TestMissing(t *testing.T) {
 // TestAgentRights_Docs: the manual says what each right is for.
 func TestAgentRights_Docs(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/harbor.md")
+	page, err := os.ReadFile("../../docs/install/harbor.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestAgentRights_Docs(t *testing.T) {
 	}
 	for _, r := range harbor.AgentRights(true) {
 		if !listed[r.String()] {
-			t.Errorf("docs/harbor.md lacks the right %s", r)
+			t.Errorf("docs/install/harbor.md lacks the right %s", r)
 		}
 	}
 }

@@ -203,7 +203,7 @@ func (s *Site) Config() ([]byte, error) {
 	}
 
 	var text bytes.Buffer
-	text.WriteString("# docs/configuration.md explains every key. Check the file after a change:\n# fanoutd --config " +
+	text.WriteString("# docs/reference/configuration.md explains every key. Check the file after a change:\n# fanoutd --config " +
 		phrase.ShellQuote(s.path(ConfigFile)) + " --check\n")
 	enc := yaml.NewEncoder(&text)
 	enc.SetIndent(2)

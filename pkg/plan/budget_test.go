@@ -53,7 +53,7 @@ func FuzzParseBudgets(f *testing.F) {
 
 // TestPage_Budgets: the example in the documentation is valid and causes no warnings.
 func TestPage_Budgets(t *testing.T) {
-	page, err := os.ReadFile("../../docs/links.md")
+	page, err := os.ReadFile("../../docs/operate/links.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,13 +30,13 @@ func page(t *testing.T, name string) string {
 // TestPage_Files: the examples in the documentation are valid and cause no warnings.
 func TestPage_Files(t *testing.T) {
 	plans, policies, releases := 0, 0, 0
-	pages := page(t, "rollouts.md") + page(t, "deploy.md") + page(t, reference)
+	pages := page(t, "release/rollouts.md") + page(t, "release/deploy.md") + page(t, reference)
 	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(pages, -1) {
 		if !strings.Contains(m[1], "apiVersion: fanout/") {
 			continue // an excerpt of an agent's configuration, or a file for Kubernetes
 		}
 		if strings.Contains(m[1], "kind: Policy") {
-			_, warnings, err := plan.ParsePolicies("rollouts.md", []byte(m[1]))
+			_, warnings, err := plan.ParsePolicies("release/rollouts.md", []byte(m[1]))
 			if err != nil || len(warnings) > 0 {
 				t.Errorf("%s\n%v, warnings %q", m[1], err, texts(warnings))
 			}
@@ -44,13 +44,13 @@ func TestPage_Files(t *testing.T) {
 			continue
 		}
 		if strings.Contains(m[1], "kind: Release") {
-			if _, err := plan.ParseRelease("rollouts.md", []byte(m[1]), time.LoadLocation); err != nil {
+			if _, err := plan.ParseRelease("release/rollouts.md", []byte(m[1]), time.LoadLocation); err != nil {
 				t.Errorf("%s\n%v", m[1], err)
 			}
 			releases++
 			continue
 		}
-		p, err := plan.Parse("rollouts.md", []byte(m[1]), time.LoadLocation)
+		p, err := plan.Parse("release/rollouts.md", []byte(m[1]), time.LoadLocation)
 		if err != nil {
 			t.Errorf("%s\n%v", m[1], err)
 			continue

@@ -59,7 +59,7 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 	target := servers[i]
 	switch {
 	case n.isStandby(target.ID):
-		return "", refused("site %s is a standby, which never leads: see docs/standby.md", site)
+		return "", refused("site %s is a standby, which never leads: see docs/operate/backup.md#a-standby-for-headquarters", site)
 	case target.Suffrage != raft.Voter:
 		return "", refused("site %s has no vote yet: it gets one when it has caught up", site)
 	case l.isWitness(site) && l.hasWorkingRegistry():

@@ -148,7 +148,7 @@ func (d FirstSite) writePushExample(out *strings.Builder) {
 
 	// Warn that a push may be found late, if the registry is external and --harbor-setup has not set it up to
 	// notify the agent.
-	notifies := "the registry notifies the agent of pushes (docs/registries.md)"
+	notifies := "the registry notifies the agent of pushes (docs/install/registries.md)"
 	if d.RegistryType == "harbor" {
 		notifies = `Harbor notifies the agent of pushes ("fanoutctl harbor setup")`
 	}

@@ -116,7 +116,7 @@ func TestChanges(t *testing.T) {
 func TestGlossary(t *testing.T) {
 	t.Parallel()
 	var banned []string
-	for _, row := range stored(t, "../../docs/glossary.zh-CN.md", `(?m)^\|.+\|.+\| (\p{Han}.*) \|$`) {
+	for _, row := range stored(t, "../../docs/reference/glossary.zh-CN.md", `(?m)^\|.+\|.+\| (\p{Han}.*) \|$`) {
 		banned = append(banned, strings.Split(row[1], ", ")...)
 	}
 	files, err := filepath.Glob("assets/*.js")
@@ -125,7 +125,7 @@ func TestGlossary(t *testing.T) {
 	}
 	for _, file := range files {
 		for _, found := range stored(t, file, `[^"]*(`+strings.Join(banned, "|")+`)[^"]*`) {
-			t.Errorf("%s: %q has %s; see docs/glossary.zh-CN.md", file, found[0], found[1])
+			t.Errorf("%s: %q has %s; see docs/reference/glossary.zh-CN.md", file, found[0], found[1])
 		}
 		for _, pair := range stored(t, file, `(?m)^  \["[^"]*promot[^"]*", "([^"]*)"\]`) {
 			if !strings.Contains(pair[1], "上线") && !strings.Contains(pair[1], "fanoutctl promote") {

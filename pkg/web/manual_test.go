@@ -17,7 +17,7 @@ func TestManual(t *testing.T) {
 		t.Errorf("the page is %s", kind)
 	}
 	anchors := regexp.MustCompile(`<a id="[^"]+">`).FindAllString(reference.Causes, -1)
-	for _, want := range append(anchors, "<table>", "Renew it (<code>docs/security.md#") {
+	for _, want := range append(anchors, "<table>", "Renew it (<code>docs/operate/security.md#") {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %s", want)
 		}

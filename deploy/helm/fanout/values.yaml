@@ -1,4 +1,4 @@
-# docs/kubernetes.md shows how to install this chart. For a site, "fanoutctl token create --helm" prints the command.
+# docs/install/kubernetes.md shows how to install this chart. For a site, "fanoutctl token create --helm" prints the command.
 
 image: ""                    # where you pushed the image of "make package", such as registry.example.com/fanout:1
 imagePullPolicy: IfNotPresent
@@ -26,7 +26,7 @@ trust:
   secret: ""
 
 registry:
-  type: harbor               # or oci, embedded, none: see docs/configuration.md#registry
+  type: harbor               # or oci, embedded, none: see docs/reference/configuration.md#registry
   url: ""                    # for harbor and oci: the address at which users log in (externalURL in Harbor's chart)
   # Secret with the keys username and password, and for a Harbor at headquarters also webhook. All are from
   # "fanoutctl harbor setup".
@@ -44,7 +44,7 @@ expose:
   ip: ""                     # the address to ask for, with LoadBalancer or ClusterIP
   annotations: {}
 
-# The reporter tells the site what runs in this cluster, so that waves can wait for healthy pods: see docs/deploy.md.
+# The reporter tells the site what runs in this cluster, so that waves can wait for healthy pods: see docs/release/deploy.md.
 reporter:
   namespaces: []             # such as [shop]. This turns it on. They must exist, and it can only read them.
   cluster: ""                # a name that is unique in the group. Default: that of the pods, without their number
@@ -64,7 +64,7 @@ tls:
   duration: 2160h
   dnsNames: []               # more names for clients of an embedded registry with registry.auth
 
-# More keys of fanoutd.yaml: see docs/configuration.md. They replace those that the chart sets.
+# More keys of fanoutd.yaml: see docs/reference/configuration.md. They replace those that the chart sets.
 # ${NAME} stands for a variable that env defines. Put texts such as "1.10", "0755" and "no" in quotes.
 config: {}                   # such as {http: {pageURL: "https://fanout.example.com"}}, to which notifications link
 secrets: []                  # secrets to mount. In config, name their files as /etc/fanout/secrets/NAME/KEY

@@ -28,7 +28,7 @@ func TestAvailable(t *testing.T) {
 	lost := (klauspostFlate | klauspostZstd) &^ Available()
 	if lost != 0 {
 		t.Fatalf("This build has lost %v. Give the new release of that library a new bit and sum, write the golden files "+
-			"again, and update docs/deltas.md. Never change a sum: other sites rely on it.",
+			"again, and update docs/operate/deltas.md. Never change a sum: other sites rely on it.",
 			lost)
 	}
 }

@@ -88,7 +88,7 @@ func DescribeClients(cfg *config.Config) string {
 	case registry.Type != "embedded":
 		return ""
 	case !hosts.IsRemote(listenHost):
-		return "only this machine can pull, from " + registry.Listen + "; for clusters, see --registry-host in docs/embedded.md"
+		return "only this machine can pull, from " + registry.Listen + "; for clusters, see --registry-host in docs/install/embedded.md"
 	case urls == "":
 		return ""
 	}

@@ -106,7 +106,7 @@ func (c Count) IsComplete() bool { return c.Delivered >= c.Sites }
 // Site is the state of a site as a whole, or of a group.
 type Site string
 
-// The states of sites, from good to bad. docs/operations.md describes them.
+// The states of sites, from good to bad. docs/reference/causes.md describes them.
 const (
 	Witness     Site = "witness"
 	Synced      Site = "synced"

@@ -8,7 +8,7 @@ import (
 
 // TestDocs_Alerts: each alert links to a section with its name, which has a remedy that no other alert has.
 func TestDocs_Alerts(t *testing.T) {
-	const page = "docs/alerts.md"
+	const page = "docs/fix/alerts.md"
 	// split returns the parts of a file that begin with a prefix, by the rest of their first lines.
 	split := func(file, prefix string) map[string]string {
 		text, err := fs.ReadFile(repository, file)

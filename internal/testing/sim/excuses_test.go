@@ -57,7 +57,7 @@ var (
 	purgeUnderWay    = newExcuse("explained: a tag is removed or incomplete, since its image is being purged")
 )
 
-// These are exceptions to guarantees. docs/guarantees.md states each of them.
+// These are exceptions to guarantees. docs/reference/guarantees.md states each of them.
 var (
 	copyDestroyed     = newExcuse("guarantee 1: publish counts a complete copy that a fault has just destroyed")
 	forgottenTag      = newExcuse("guarantee 2: an agent that has lost its data does not clean up an unwanted tag or hold from before")

@@ -42,7 +42,7 @@ func IsCertificateRefused(err error) bool {
 // IsTerminatedByProxy returns true.
 const (
 	TerminatedText = "the TLS server there is not an agent; probably an ingress, load balancer or proxy on the way terminates TLS"
-	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/networks.md); if there is none, correct the address"
+	TerminatedFix  = "let it pass TLS through to fabric.listen of the agent (docs/install/planning.md#networks); if there is none, correct the address"
 )
 
 // IsTerminatedByProxy reports whether a handshake failed because the TLS server is not an agent, which suggests

@@ -271,9 +271,9 @@ func AtOnce(p *harbor.Policy) (notes []string) {
 	switch p.Trigger.Type {
 	case harbor.TriggerScheduled:
 		notes = append(notes, fmt.Sprintf("runs at %q (UTC, with seconds); fanout sends each push at once. To change tags only at such times, use a policy with a "+
-			"window: see docs/rollouts.md", p.Trigger.Settings.Cron))
+			"window: see docs/release/rollouts.md", p.Trigger.Settings.Cron))
 	case harbor.TriggerManual:
-		notes = append(notes, "is started by hand; fanout sends at once what is missing, and later each push. To decide yourself when, use a policy with an approval: see docs/rollouts.md")
+		notes = append(notes, "is started by hand; fanout sends at once what is missing, and later each push. To decide yourself when, use a policy with an approval: see docs/release/rollouts.md")
 	}
 
 	if !p.Override {

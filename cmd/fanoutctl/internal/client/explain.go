@@ -122,7 +122,7 @@ func (m *member) explainUnavailable(server string, err error) error {
 		// "Root" in the hint means the leader.
 		return f.advise("the agent at "+server+" can't answer now: "+f.message,
 			"It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree\n"+
-				"If machines are lost, see docs/emergencies.md.")
+				"If machines are lost, see docs/fix/emergencies.md.")
 	}
 
 	// A cause may match several explanations, so the more specific ones come first.

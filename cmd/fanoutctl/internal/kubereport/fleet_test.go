@@ -269,7 +269,7 @@ func (c *city) observe(t *testing.T, g *catalogv1.RolloutGroup, at time.Time, ba
 }
 
 func manualsPlan(t *testing.T, groups []plan.Group) *catalogv1.Plan {
-	page, err := os.ReadFile("../../../../docs/deploy.md")
+	page, err := os.ReadFile("../../../../docs/release/deploy.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -132,7 +132,7 @@ func isSite(name string) func(*adminv1.TreeMember) bool {
 // addCommonSteps appends the steps that do not depend on the runtime.
 func (m *Mirror) addCommonSteps() {
 	if slices.ContainsFunc(m.Sources, func(s Source) bool { return !s.embedded }) {
-		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/clusters.md.")
+		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/install/pull-accounts.md.")
 	}
 	if len(m.Projects) > 0 {
 		m.Steps = append(m.Steps, "The node now gets all images of "+strings.Join(slices.Sorted(maps.Keys(m.Projects)), ", ")+
@@ -171,7 +171,7 @@ func (m *Mirror) addGroup(group *adminv1.TreeGroup, opts Options) error {
 	if !found {
 		return &advice.Error{
 			What: group.GetGroup() + " has no registry that other machines are known to reach",
-			Hint: "An embedded registry needs a host name: see --registry-host in docs/embedded.md.\n" +
+			Hint: "An embedded registry needs a host name: see --registry-host in docs/install/embedded.md.\n" +
 				"If the nodes can reach it already, name it with --address.",
 		}
 	}

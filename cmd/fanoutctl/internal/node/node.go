@@ -122,7 +122,7 @@ func parseSetup(data []byte) (setup mirror.Setup, err error) {
 
 // A problem describes why a check did not pass, and how to fix that. For a check that passes, only detail is set.
 type problem struct {
-	cause  string // a fixed word for scripts; docs/reference/node-check.md lists these words
+	cause  string // a fixed word for scripts; docs/install/clusters.md#causes-of-node-check lists these words
 	detail string
 	fix    string
 	err    error // the error of a runtime or a registry, which is only displayed

@@ -130,7 +130,7 @@ than these values has none of them.
     "cert" (printf "/etc/fanout/tls/%s/tls.crt" $pod)
     "key" (printf "/etc/fanout/tls/%s/tls.key" $pod)
     "ca" (printf "/etc/fanout/tls/%s/ca.crt" $pod)
-    "trustDomain" (required "set tls.trustDomain to the name that all certificates of the tree have, such as example.com; or join with a token, as docs/kubernetes.md shows" .Values.tls.trustDomain)) -}}
+    "trustDomain" (required "set tls.trustDomain to the name that all certificates of the tree have, such as example.com; or join with a token, as docs/install/kubernetes.md shows" .Values.tls.trustDomain)) -}}
 {{- end -}}
 {{- if include "fanout.trustSecret" . -}}
   {{- $_ := set $config "trust" (dict "root" "/etc/fanout-trust/root.pub" "key" "/etc/fanout-trust/signing.key" "records" "signed") -}}

@@ -214,10 +214,10 @@ func (j *Joiner) advice(r *Release, err error) string {
 	switch {
 	case errors.Is(err, join.ErrNoAnswer):
 		return "the pod must reach an address in the value join.addresses, and most of the group's pods must run; if they " +
-			"have lost their volumes, see 'A group that has lost most of its volumes' in docs/kubernetes.md"
+			"have lost their volumes, see 'A group that has lost most of its volumes' in docs/install/kubernetes.md"
 	case r.MayCreateFabric():
 		return fmt.Sprintf("for a new fabric, run 'kubectl -n %s exec %s -- fanoutctl init'; for one that has lost its "+
-			"headquarters, restore the backup as docs/backup.md says", r.Namespace, j.Name)
+			"headquarters, restore the backup as docs/operate/backup.md says", r.Namespace, j.Name)
 	}
 	return "at headquarters, run '" + r.TokenCommand(j.Name) + "', and then here the line that it prints"
 }

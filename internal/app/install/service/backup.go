@@ -26,7 +26,7 @@ func (s *Systemd) EnableBackups(ctx context.Context) error {
 		err = runCommand(ctx, "systemctl", "enable", "--now", backupTimer) // this also reloads the units
 	}
 	if err != nil {
-		return fmt.Errorf("the daily backup is off (see docs/backup.md): %w", err)
+		return fmt.Errorf("the daily backup is off (see docs/operate/backup.md): %w", err)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func (s *AccessHandlers) revocationWarnings(ctx context.Context, id identity.ID)
 	isAtHeadquarters := id.Group == s.Config.Group
 	if isAtHeadquarters && hasKeys {
 		return []string{fmt.Sprintf("%s is a site of headquarters, so its disk may have the CA and the signing key; "+
-			"if somebody else can read that disk, replace both (docs/security.md#when-a-key-is-stolen)", id.Site)}
+			"if somebody else can read that disk, replace both (docs/operate/security.md#when-a-key-is-stolen)", id.Site)}
 	}
 	return nil
 }

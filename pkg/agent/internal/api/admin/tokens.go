@@ -149,7 +149,7 @@ func newTokenWarnings(table *catalogv1.Access, token *catalogv1.JoinToken) []str
 	if user := token.GetUser(); user != "" {
 		groups, viewsAll := access.Views(table, access.Person{Name: user})
 		if access.Open(table) {
-			return []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
+			return []string{"No roles apply, so " + user + " may do everything. See docs/operate/security.md."}
 		}
 		if !viewsAll && len(groups) == 0 {
 			return []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl apply -f FILE'."}

@@ -32,7 +32,7 @@ func OtherHistory(group string) *treev1.Trouble {
 		sentence.New("foreign-epoch",
 			"%s has the catalog of another history, so it is not known here what its sites show", group),
 		sentence.New("fix-foreign-epoch",
-			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", group))
+			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operate/backup.md", group))
 }
 
 // RaftLogDamaged explains that the raft log of a member is damaged, and that its group can't provide the log
@@ -40,7 +40,7 @@ func OtherHistory(group string) *treev1.Trouble {
 func RaftLogDamaged(site string) *treev1.Trouble {
 	return New(cause.LogDamaged,
 		sentence.New("raft-log-damaged", "the raft log of %s is damaged, and its group can't do without it", site),
-		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/operations.md"))
+		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/fix/disk.md"))
 }
 
 // NewerData explains that an agent has found data that a newer version has written.

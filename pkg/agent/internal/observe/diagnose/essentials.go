@@ -87,7 +87,7 @@ func (d *Doctor) reachableRegistry() *adminv1.Essential {
 		Version: versionIf(len(serving.URLs(d.Config)) > 0),
 		Problem: "only this machine can push to its registry, so it can't replace that of {site}",
 		Mend: "to use a Harbor, run fanoutctl harbor setup --url URL --write on this machine; " +
-			"otherwise give the registry a host (docs/embedded.md)",
+			"otherwise give the registry a host (docs/install/embedded.md)",
 	}
 }
 
@@ -105,7 +105,7 @@ func (d *Doctor) otherWebhooks() *adminv1.Essential {
 		Name:    "webhooks",
 		Version: versionIf(d.Config.Webhook.SecretFile != ""),
 		Problem: "{site} has webhook.secretFile, but this agent has not, so on its own it may find pushes only by the sweep",
-		Mend:    `let the registry notify this agent, too: see "Webhooks of distribution" in docs/registries.md`,
+		Mend:    `let the registry notify this agent, too: see "Webhooks of distribution" in docs/install/registries.md`,
 	}
 }
 
@@ -143,7 +143,7 @@ func (d *Doctor) reachableMetrics() *adminv1.Essential {
 		Name:    "metrics",
 		Version: versionIf(hosts.IsRemote(hosts.OfURL("//" + d.Config.HTTP.Listen))),
 		Problem: "other machines can read the metrics of {site}, but not those here, and only the leader reports on all sites",
-		Mend:    "set http.listen as at {site}, restart the agent, and let Prometheus scrape it (docs/monitoring.md)",
+		Mend:    "set http.listen as at {site}, restart the agent, and let Prometheus scrape it (docs/operate/monitoring.md)",
 	}
 }
 

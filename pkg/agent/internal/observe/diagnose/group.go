@@ -24,7 +24,7 @@ import (
 // This file checks the site's group. Its texts, and the field Roster.Root, call the leader of a group its root.
 
 // lostMajoritySection names the section of the manual for a group that can't elect a leader any more.
-const lostMajoritySection = `"A group that lost its majority for good" in docs/members.md`
+const lostMajoritySection = `"A group that lost its majority for good" in docs/operate/members.md`
 
 // checkSettings checks whether the group's settings are known at this site, which requires that it has
 // replayed the raft log. It does not compare them with the site's configuration. If they differ, the site
@@ -162,10 +162,10 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		}
 		// A single member passes even at headquarters, because checkBackup warns if there is no backup.
 		return pass(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
-			"docs/members.md shows how to add two members")
+			"docs/operate/members.md shows how to add two members")
 	case 2:
 		return Warn(name, "two members with a vote: while either is down, "+consequence,
-			"let a third site join this group, such as a witness (docs/members.md)")
+			"let a third site join this group, such as a witness (docs/operate/members.md)")
 	}
 
 	return d.checkSpareVoters(voters, consequence)

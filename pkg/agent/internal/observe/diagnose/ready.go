@@ -149,7 +149,7 @@ func (d *Doctor) checkQuota(ctx context.Context, project, repo string, neededByt
 	case errors.Is(err, registry.ErrNotFound):
 		return Unknown(name, "the project does not exist yet; it is created with Harbor's default quota when content arrives")
 	case errors.Is(err, registry.ErrDenied), errors.Is(err, registry.ErrUnauthorized):
-		return Unknown(name, "this account may not read it; docs/harbor.md#rights-of-the-robot-account describes the right for it")
+		return Unknown(name, "this account may not read it; docs/install/harbor.md#rights-of-the-robot-account describes the right for it")
 	case err != nil:
 		return Unknown(name, d.Explainer.Summarize(err))
 	case quota.Limit < 0:

@@ -47,7 +47,7 @@ func TestReadiness_Quota(t *testing.T) {
 		{"mounted", harbortest.Knobs{}, []*adminv1.Need{{Repository: "prod/web", Counted: 2 << 20}}, []string{"fail", "up to 2.0 MiB would be added"}},
 		{"no limit", harbortest.Knobs{}, []*adminv1.Need{{Repository: "app/web", Bytes: 1 << 40}}, []string{"ok", "there is no limit"}},
 		{"no project", harbortest.Knobs{}, []*adminv1.Need{{Repository: "new/web", Bytes: 1}}, []string{"unknown", "does not exist yet"}},
-		{"not told", harbortest.Knobs{NoQuotaRight: true}, []*adminv1.Need{{Repository: "prod/web", Bytes: 2 << 20}}, []string{"unknown", "docs/harbor.md#rights-of-the-robot-account"}},
+		{"not told", harbortest.Knobs{NoQuotaRight: true}, []*adminv1.Need{{Repository: "prod/web", Bytes: 2 << 20}}, []string{"unknown", "docs/install/harbor.md#rights-of-the-robot-account"}},
 	} {
 		got := quotas(c.knobs, c.need...)
 		if len(got) != 1 || got[0].State != c.want[0] || !strings.Contains(got[0].Detail, c.want[1]) ||

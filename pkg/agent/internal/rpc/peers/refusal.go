@@ -61,9 +61,9 @@ var handshakeFailures = []struct {
 }{
 	{wraps(identity.ErrUntrusted), "the agent there has a certificate from an authority that is not trusted here",
 		"compare the files of tls.ca here and there: each needs the authority of the other's certificate " +
-			"(docs/security.md); or correct the address, if it belongs to another fabric"},
+			"(docs/operate/security.md); or correct the address, if it belongs to another fabric"},
 	{wraps(identity.ErrTrustDomain), "the agent there has a certificate of another trust domain",
-		"correct the address, or issue a certificate of this fabric's trust domain there (docs/security.md)"},
+		"correct the address, or issue a certificate of this fabric's trust domain there (docs/operate/security.md)"},
 	{wraps(identity.ErrExpired), "the certificate of the agent there has expired, by the clock here",
 		"replace the file in tls.cert of that agent by a new certificate; the agent reads it again by itself"},
 	{wraps(identity.ErrNotYetValid), "the certificate of the agent there is not valid yet, by the clock here",

@@ -14,9 +14,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-// TestDocs_Examples: the budgets of docs/links.md are accepted together, in the order of their files.
+// TestDocs_Examples: the budgets of docs/operate/links.md are accepted together, in the order of their files.
 func TestDocs_Examples(t *testing.T) {
-	doc, err := os.ReadFile("../../../../../docs/links.md")
+	doc, err := os.ReadFile("../../../../../docs/operate/links.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -216,6 +216,6 @@ func warnRegistryCert(cfg *config.Config) []config.Warning {
 	}
 	return []config.Warning{{
 		Problem: fmt.Sprintf("registry.listen serves HTTPS with %s, which names no host, so docker refuses it", file),
-		Fix:     "give the site a host name (docs/embedded.md), issue the certificate again with --dns HOST, or set registry.tls",
+		Fix:     "give the site a host name (docs/install/embedded.md), issue the certificate again with --dns HOST, or set registry.tls",
 	}}
 }
