@@ -7,12 +7,16 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -238,4 +242,39 @@ func testAnnouncedLate(t *testing.T) {
 	m.publisher.CheckChange(t.Context(), k)
 	m.waitPublished(ref.String())
 	until(t, "it is no longer reported", func() bool { return m.refs.Unpublished(ref) == nil })
+}
+
+// TestAnnouncedThenDeleted: a push that the registry has served is not overdue when somebody deletes it, even if no
+// worker could handle it in between. The notification of that deletion never comes.
+func TestAnnouncedThenDeleted(t *testing.T) { inWorld(t, testAnnouncedThenDeleted) }
+
+func testAnnouncedThenDeleted(t *testing.T) {
+	c := newCountingRegistry(t, embeddedRegistry(t))
+	m := newMaster(t, c.direct, "")
+	var isDiskFull atomic.Bool
+	m.site.edit = func(cfg *config.Config, e *env.Env) {
+		*cfg = *m.cfg
+		e.DiskFault = func(op string) error {
+			if isDiskFull.Load() && strings.HasPrefix(op, "meta.ref.") {
+				return syscall.ENOSPC
+			}
+			return nil
+		}
+	}
+	m.start().waitReady()
+
+	isDiskFull.Store(true)
+	ref := refOf("app/web:brief")
+	pushed := c.put(t, ref.Repository, ref.Tag, annotatedIndex("brief"))
+	sendNotification(t, m.Agent, registry.ActionPush, ref.Repository, ref.Tag, pushed)
+	time.Sleep(10 * time.Second)
+
+	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: c.direct})
+	must(t, client.DeleteTag(t.Context(), ref.Repository, ref.Tag))
+	isDiskFull.Store(false)
+
+	time.Sleep(2 * time.Minute)
+	if report := m.refs.Unpublished(ref); report != nil {
+		t.Errorf("the deleted tag is reported as %v", report)
+	}
 }

@@ -57,6 +57,8 @@ type Announcement struct {
 	Seen bool
 	// served is the digest in the last of these answers.
 	served string
+	// hasAppeared is true once a check has seen the change. Any other answer after that comes from a later change.
+	hasAppeared bool
 }
 
 // isReflectedBy reports whether the change is visible in a registry that serves the given digest for the tag.
@@ -82,7 +84,12 @@ func (a *Announcement) noteAnswer(digest string) (needsWorker bool) {
 	hasChanged := a.Seen && a.served != digest
 	a.Seen = true
 	a.served = digest
-	return hasChanged || a.isReflectedBy(digest)
+
+	if a.isReflectedBy(digest) {
+		a.hasAppeared = true
+		return true
+	}
+	return hasChanged
 }
 
 // announcements holds the newest announcement for each key, until a worker has seen the change or the checks

@@ -94,15 +94,15 @@ func waitsForWorker(key queue.Key, change Announcement) bool {
 }
 
 // isStillExpected reports whether an announced push at headquarters must still be published, although the
-// registry serves the given digest instead. The push needs no publishing if the ref's record has or had the
-// pushed image, or if that record was published after the push.
+// registry serves the given digest instead. The push needs no publishing if the registry has served it
+// earlier, if the ref's record has or had the pushed image, or if that record was published after the push.
 func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest string) bool {
 	ref := catalog.Ref{Repository: key.Repository, Tag: key.Tag}
 	isPushOfTag := key.Tag != "" && !change.Deleted && change.Digest != ""
 	if !p.Config.Headquarters() || !isPushOfTag {
 		return false
 	}
-	if change.isReflectedBy(digest) || !p.Desired.Publishes(ref) {
+	if change.hasAppeared || change.isReflectedBy(digest) || !p.Desired.Publishes(ref) {
 		return false
 	}
 
