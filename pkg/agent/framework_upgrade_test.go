@@ -62,19 +62,16 @@ type machine struct {
 
 // startFleet starts sites that have the fleet's key, except for those named in withoutKey.
 func startFleet(t *testing.T, specs []spec, withoutKey ...string) *fleet {
-	public, key, err := ed25519.GenerateKey(nil)
+	_, key, err := ed25519.GenerateKey(nil)
 	must(t, err)
 	f := &fleet{t: t, sites: prepareSites(t, specs...), machines: map[string]*machine{}, key: key}
 	f.hq = f.sites[specs[0].name]
 
 	for _, sp := range specs {
-		m := &machine{site: f.sites[sp.name], fleet: f, packageVersion: packagedVersion}
+		m := f.install(f.sites[sp.name])
 		if !slices.Contains(withoutKey, sp.name) {
-			m.keys = upgrade.Keys{public}
+			m.installKey(key)
 		}
-		must(t, os.WriteFile(filepath.Join(m.dir, "fanoutd"), programOf(packagedVersion), 0o700))
-		must(t, os.WriteFile(m.String(), []byte(m.settings), 0o600))
-		f.machines[sp.name] = m
 		m.powerOn()
 	}
 	for _, sp := range specs {
@@ -82,6 +79,16 @@ func startFleet(t *testing.T, specs []spec, withoutKey ...string) *fleet {
 		f.waitVersion(packagedVersion, sp.name)
 	}
 	return f
+}
+
+// install puts the package and the configuration on the machine of a site.
+func (f *fleet) install(s *site) *machine {
+	m := &machine{site: s, fleet: f, packageVersion: packagedVersion}
+	must(f.t, os.WriteFile(filepath.Join(m.dir, "fanoutd"), programOf(packagedVersion), 0o700))
+	must(f.t, os.WriteFile(m.String(), []byte(m.settings), 0o600))
+	f.sites[s.name] = s
+	f.machines[s.name] = m
+	return m
 }
 
 // programOf returns the program of a version. All versions differ only a little.

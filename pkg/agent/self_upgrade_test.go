@@ -153,6 +153,32 @@ func testSelfUpgrade(t *testing.T) {
 	}
 }
 
+// TestSelfUpgrade_Standby: a standby is upgraded with headquarters, before its leader, and goes back with it.
+func TestSelfUpgrade_Standby(t *testing.T) { inWorld(t, testSelfUpgradeStandby) }
+
+func testSelfUpgradeStandby(t *testing.T) {
+	f := startFleet(t, hqAndCity())
+	standby := prepareSites(t, spec{name: "dr", group: "hq", extra: witness})["dr"]
+	standby.configure([]*site{f.hq, standby}, nil)
+	standby.settings = strings.Replace(standby.settings, "members:", "standby: true, members:", 1)
+	_, err := f.hq.admin.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "dr", RaftAddress: standby.addr(7400)})
+	must(t, err)
+
+	m := f.install(standby)
+	m.installKey(f.key)
+	m.powerOn()
+	f.waitVersion(packagedVersion, "dr")
+
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	f.waitVersion("1.1.0", "hq-a", "dr", "sz-a")
+	f.requireStarts("1.1.0", "sz-a", "dr", "hq-a")
+
+	p.steer(catalog.SteerRollback)
+	f.waitRollout(p, catalog.RolloutRolledBack)
+	f.waitVersion(packagedVersion, "hq-a", "dr", "sz-a")
+}
+
 // cutOffFrom makes an agent unable to connect to a site.
 func cutOffFrom(e *env.Env, other *site) {
 	dial := e.Dial
