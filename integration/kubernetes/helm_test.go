@@ -49,7 +49,7 @@ func TestHelm(t *testing.T) {
 	c.Node.Must(`kubectl -n shop-sz create deployment db --image kube.test/pause:1 --port 5432 -- /pause serve :5432
 		kubectl -n shop-sz expose deployment db
 		kubectl -n shop-sz rollout status --timeout 2m deployment/db`)
-	page, err := os.ReadFile("docs/release/deploy.md")
+	page, err := os.ReadFile("docs/release/gitops.md")
 	c.must(err)
 	_, script, _ := strings.Cut(string(page), "# deploy.sh")
 	script, _, _ = strings.Cut(script, "```")

@@ -23,6 +23,7 @@ type imageCost struct {
 
 // TestCostOfSmallImage counts the work for an image with a known base, and with a new layer that resembles no other. Two
 // provinces cost headquarters no more than one. A delta that is tried in vain would show as more requests for blobs.
+// A new blob costs four requests: one asks for it, two upload it, and one reads its last byte.
 func TestCostOfSmallImage(t *testing.T) {
 	for _, mbit := range []int{20, 100} {
 		t.Run(fmt.Sprint(mbit, " Mbit"), func(t *testing.T) {

@@ -30,7 +30,7 @@ func page(t *testing.T, name string) string {
 // TestPage_Files: the examples in the documentation are valid and cause no warnings.
 func TestPage_Files(t *testing.T) {
 	plans, policies, releases := 0, 0, 0
-	pages := page(t, "release/rollouts.md") + page(t, "release/deploy.md") + page(t, reference)
+	pages := page(t, "release/rollouts.md") + page(t, "release/deploy.md") + page(t, "release/gitops.md") + page(t, reference)
 	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(pages, -1) {
 		if !strings.Contains(m[1], "apiVersion: fanout/") {
 			continue // an excerpt of an agent's configuration, or a file for Kubernetes

@@ -1,5 +1,8 @@
 // Package manifests finds the images that the Kubernetes manifests in an OCI artifact refer to. It renders no
 // templates, and limits how much it reads.
+//
+// It does not look into container images. It unpacks tar, gzip and zstd, also within each other, but not zip, xz or
+// bzip2. A binary file with a name such as model.gguf causes no warning, while a binary layer without a name does.
 package manifests
 
 import (

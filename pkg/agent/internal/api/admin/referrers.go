@@ -29,7 +29,7 @@ import (
 //
 // A pipeline signs an image, and then waits for it or promotes it. The signature may be in any registry of
 // headquarters, and its notification may be late or lost. So "publish --wait" and "promote" ask each registry,
-// and publish what they find.
+// and publish what they find. For an image of one platform without signatures, that costs five requests to each.
 
 // maxPushToSignatureDelay is how long after its push an image may have a signature that the catalog does not
 // know. After that time, a sweep (the regular comparison of a registry with the catalog) has found the
