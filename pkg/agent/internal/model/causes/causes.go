@@ -340,7 +340,7 @@ var All = []Cause{
 		"push {ref} again at headquarters"},
 	{"not-in-scope", wraps(transfer.ErrDenied),
 		"the group above does not provide it to this group",
-		"add {repository} to subscribe.repositories in the Group document for {parent}, or, if the configuration of its agents sets it, change that and restart them"},
+		"check that this group subscribes to {repository}, that its grant allows that, and that it is connected to {parent}"},
 	{cause.SourcesUnreachable, either(
 		wraps(transfer.ErrUnavailable), wraps(transfer.ErrStalled), wraps(transfer.ErrTruncated), wraps(transfer.ErrProtocol)),
 		"no source can provide the content now",
