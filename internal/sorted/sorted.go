@@ -36,12 +36,26 @@ type Set[T any] interface {
 	Copy() Set[T]
 }
 
-// tree implements Set.
-type tree[T any] struct{ *btree.BTreeG[T] }
+// tree implements Set. It does not embed the B-tree, since Go would then compile wrappers for all of its methods,
+// and for each type of item.
+type tree[T any] struct{ items *btree.BTreeG[T] }
 
 // New returns an empty set that is ordered by less.
 func New[T any](less func(a, b T) bool) Set[T] {
-	return tree[T]{btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
+	return &tree[T]{btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
 }
 
-func (t tree[T]) Copy() Set[T] { return tree[T]{t.BTreeG.Copy()} }
+func (t *tree[T]) Len() int                           { return t.items.Len() }
+func (t *tree[T]) Get(key T) (T, bool)                { return t.items.Get(key) }
+func (t *tree[T]) Set(item T) (T, bool)               { return t.items.Set(item) }
+func (t *tree[T]) Delete(key T) (T, bool)             { return t.items.Delete(key) }
+func (t *tree[T]) Clear()                             { t.items.Clear() }
+func (t *tree[T]) Min() (T, bool)                     { return t.items.Min() }
+func (t *tree[T]) Max() (T, bool)                     { return t.items.Max() }
+func (t *tree[T]) PopMin() (T, bool)                  { return t.items.PopMin() }
+func (t *tree[T]) Items() []T                         { return t.items.Items() }
+func (t *tree[T]) Scan(visit func(T) bool)            { t.items.Scan(visit) }
+func (t *tree[T]) Reverse(visit func(T) bool)         { t.items.Reverse(visit) }
+func (t *tree[T]) Ascend(from T, visit func(T) bool)  { t.items.Ascend(from, visit) }
+func (t *tree[T]) Descend(from T, visit func(T) bool) { t.items.Descend(from, visit) }
+func (t *tree[T]) Copy() Set[T]                       { return &tree[T]{t.items.Copy()} }
