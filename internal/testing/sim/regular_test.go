@@ -9,7 +9,7 @@ import (
 
 // regularSeeds run for every change. They are chosen by their marks: "make sim SEED=101-200" prints the kinds of actions and
 // the pairs of each seed. The first one runs in "make test", so it should also be quick.
-var regularSeeds = []uint64{131, 110, 117, 123}
+var regularSeeds = []uint64{117, 110, 123, 131}
 
 // TestRegularSeeds_Long runs those that TestSim does not.
 func TestRegularSeeds_Long(t *testing.T) {
