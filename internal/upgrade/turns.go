@@ -66,8 +66,13 @@ func holdsUp(other, member *treev1.SiteHealth, isLeader bool) bool {
 		return isLeader && otherUpgrade.GetState() == treev1.Upgrade_STATE_RETURNING
 	}
 
+	// A rollout does not wait for a group that can't be upgraded as a whole, so nobody would watch its restarts.
+	if otherUpgrade == nil || otherUpgrade.GetState() == treev1.Upgrade_STATE_OFF {
+		return true
+	}
+
 	// A member with an older record has not said yet whether it will switch, too.
-	isUndecided := otherUpgrade != nil && otherUpgrade.GetRevision() < member.GetUpgrade().GetRevision()
+	isUndecided := otherUpgrade.GetRevision() < member.GetUpgrade().GetRevision()
 	isSameBuild := otherUpgrade.GetDigest() == member.GetUpgrade().GetDigest()
 	switch otherUpgrade.GetState() {
 	case treev1.Upgrade_STATE_TAKEN_BACK, treev1.Upgrade_STATE_REFUSED:
@@ -80,8 +85,6 @@ func holdsUp(other, member *treev1.SiteHealth, isLeader bool) bool {
 		return isLeader
 	case treev1.Upgrade_STATE_FETCHING:
 		return isLeader
-	case treev1.Upgrade_STATE_OFF:
-		return false
 	}
 	return isLeader && isUndecided
 }

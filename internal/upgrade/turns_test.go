@@ -14,6 +14,7 @@ const (
 	running   = treev1.Upgrade_STATE_RUNNING
 	returning = treev1.Upgrade_STATE_RETURNING
 	takenBack = treev1.Upgrade_STATE_TAKEN_BACK
+	keyless   = treev1.Upgrade_STATE_OFF
 	starting  = treev1.Upgrade_STATE_UNSPECIFIED
 	// away stands for a member that is not connected.
 	away = treev1.Upgrade_State(-1)
@@ -42,6 +43,8 @@ func TestTurns(t *testing.T) {
 	followerRepeats[2].Upgrade.Repeats = true
 	leaderRepeats := membersIn(waiting, waiting, waiting)
 	leaderRepeats[0].Upgrade.Repeats = true
+	inPod := membersIn(waiting, waiting, waiting)
+	inPod[2].Upgrade = nil
 
 	for _, tt := range []struct {
 		name    string
@@ -55,6 +58,9 @@ func TestTurns(t *testing.T) {
 		{"a member is in its trial", membersIn(waiting, inTrial, waiting), ""},
 		{"a member is away", membersIn(waiting, waiting, away), ""},
 		{"a member is starting", membersIn(waiting, waiting, starting), ""},
+		{"a member has no key", membersIn(waiting, waiting, keyless), ""},
+		{"a member runs in a pod", inPod, ""},
+		{"a member without a key does not stop a rollback", membersIn(returning, returning, keyless), "b"},
 		{"a failed build does not spread", membersIn(waiting, takenBack, waiting), ""},
 		{"a build in doubt does not spread", followerRepeats, "c"},
 		{"a leader repeats its trial first", leaderRepeats, "a"},

@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/upgrade"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -381,6 +382,36 @@ func testSelfUpgradeWaitsForMembers(t *testing.T) {
 
 	f.machines["gd-c"].powerOn()
 	f.waitVersion("1.1.0", "gd-a", "gd-b", "gd-c")
+}
+
+// TestSelfUpgrade_WaitsForAllKeys: a rollout succeeds without a group in which one member lacks the key. So no member
+// of that group may restart until all have it.
+func TestSelfUpgrade_WaitsForAllKeys(t *testing.T) { inWorld(t, testSelfUpgradeWaitsForKeys) }
+
+func testSelfUpgradeWaitsForKeys(t *testing.T) {
+	specs := append(hqAndCity(), spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq", extra: witness})
+	f := startFleet(t, specs, "hq-c")
+	p := f.upgradeTo("1.1.0", "hq/sz")
+	f.waitRollout(p, catalog.RolloutSucceeded)
+	time.Sleep(upgrade.TrialLimit)
+	f.requireStarts("1.1.0", "sz-a")
+
+	f.machines["hq-c"].installKey(f.key)
+	f.waitVersion("1.1.0", "hq-a", "hq-b", "hq-c")
+}
+
+// TestSelfUpgrade_BuildHasNoManifests: the check of Kubernetes manifests would give up on a large program, and warn.
+func TestSelfUpgrade_BuildHasNoManifests(t *testing.T) { inWorld(t, testSelfUpgradeHasNoManifests) }
+
+func testSelfUpgradeHasNoManifests(t *testing.T) {
+	f := startFleet(t, hqAndCity())
+	f.pushProgram("1.1.0", registrytest.Bytes(3, 17<<20), f.key)
+
+	resp, err := f.hq.admin.StartRollout(t.Context(), upgradeRequest("1.1.0", wavesOf("hq/sz")...))
+	must(t, err)
+	if warnings := strings.Join(resp.GetWarnings(), "\n"); strings.Contains(warnings, "manifests") {
+		t.Errorf("promote warns: %s", warnings)
+	}
 }
 
 func TestSelfUpgrade_Refusals(t *testing.T) { inWorld(t, testSelfUpgradeRefusals) }

@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/files/manifests"
+	"github.com/fanout-io/fanout/internal/names/upgraderef"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -24,6 +25,10 @@ const artifactsTimeout = 10 * time.Second
 // name images that a group will lack, and a chart may get a tag that Helm can't pull. A last warning names the
 // artifacts that could not be read.
 func (pl *Planner) CheckArtifacts(ctx context.Context, r *catalogv1.Rollout) (warnings []string) {
+	if upgraderef.InRollout(r) {
+		return nil // A build of fanout has only programs.
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, artifactsTimeout)
 	defer cancel()
 

@@ -185,7 +185,7 @@ func (pl *Planner) hasBaseAbove(site *treev1.SiteHealth, sitesByGroup map[string
 // whyNotUpgraded returns why a site will not take a build, or "" if it should. takesUpgrades is false if it takes none at all.
 func (pl *Planner) whyNotUpgraded(site *treev1.SiteHealth, build *upgrade.Build) (takesUpgrades bool, reason string) {
 	if why := rollout.WhyNoUpgrades(site, pl.Overview.Subscribes(site.GetGroup(), upgraderef.Repository)); why != nil {
-		return false, why.GetText() + "; its group counts as offline"
+		return false, why.GetText() + "; its whole group waits for it, and counts as offline"
 	}
 	if upgrade.IsNewer(site.GetVersion(), build.Version) {
 		return true, "it runs a newer version"

@@ -171,7 +171,8 @@ func (u *Upgrader) switchInTurn(ctx context.Context, o order, build *upgrade.Ins
 	return reportOf(treev1.Upgrade_STATE_TRIAL, build, nil /* reason */)
 }
 
-var waitsForTurn = sentence.New("upgrade-waits-for-turn", "it waits until all other members are ready, and it is its turn")
+var waitsForTurn = sentence.New("upgrade-waits-for-turn",
+	"it waits until all other members are ready and take upgrades, and it is its turn")
 
 // forgetAllBut removes the candidate unless it is the given build. It also allows a failed build again if the group
 // no longer has it from the same rollout.
