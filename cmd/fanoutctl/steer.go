@@ -455,6 +455,8 @@ func (a *app) steerRollout(ctx context.Context, c *client.Client, req *adminv1.S
 		fmt.Fprintln(a.stderr, "Nothing was changed: "+screen.Clean(reason)+".")
 	} else if req.GetPast() == catalog.PastFreezes && !rollsBackFrozenGroups(rollout) {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
+	} else if req.GetVerb() == catalog.SteerFinalize {
+		fmt.Fprintln(a.stderr, "The upgrade is final.")
 	}
 
 	// Groups that had the image before the rollout keep it after a rollback. If headquarters lists those images,

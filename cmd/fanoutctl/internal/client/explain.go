@@ -239,7 +239,8 @@ func (f unavailableCall) explainDialFailure(cause error) error {
 	switch {
 	case errors.Is(cause, fs.ErrNotExist) && isSocket:
 		return f.advise("can't reach the agent at "+f.server+": the socket does not exist",
-			"Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+readyCheckHint)
+			"Check that fanoutd is running on this machine."+readyCheckHint+
+				" To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME")
 	case errors.Is(cause, fs.ErrPermission) && isSocket:
 		return f.advise("can't reach the agent at "+f.server+": permission denied",
 			"Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")

@@ -66,8 +66,8 @@ func (t *Targets) Failures() *sentence.Sentence {
 }
 
 // FailureFix is the advice for an operator whose notifications fail.
-var FailureFix = sentence.New("fix-notification-fails", "check the address, the format and the secret in notify, and the network "+
-	"to that address; then run fanoutctl doctor --test-notify")
+var FailureFix = sentence.New("fix-notification-fails", "check the address, the format and the secret in notify, the network "+
+	"to that address, and that this machine trusts its certificate; then run fanoutctl doctor --test-notify")
 
 // TestResult is the answer of one target to a test message.
 type TestResult struct {
