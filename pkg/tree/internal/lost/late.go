@@ -109,12 +109,17 @@ func (n *newest) addPromotion(history recovery.History, current *catalogv1.Recor
 	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, digest)}
 }
 
-// confirm notes that an image was chosen again after the backup. The older purge that another child returns later
-// must not remove it. confirm returns nil unless the record is newer, and both records have only that image.
+// confirm notes that an image was chosen again after the backup, or that a tag was deleted again. What another child
+// returns later from the time between must not undo that. confirm returns nil unless the record is newer, and both
+// records have only that image, or both are deletions.
 func (n *newest) confirm(history recovery.History, current *catalogv1.Record) *catalogv1.TakeBack {
 	digest := catalog.TagDigest(current)
 	hasRollouts := NamesGroups(n.record) || NamesGroups(current)
-	if digest == "" || digest != catalog.TagDigest(n.record) || hasRollouts {
+	repeatsImage := digest != "" && digest == catalog.TagDigest(n.record) && !hasRollouts
+	// The date of a pin's record is that of its purge, which a later record does not repeat.
+	isRefOfPin := catalog.PinnedDigest(current.GetTag()) != ""
+	repeatsDeletion := catalog.Tombstone(current) && catalog.Tombstone(n.record) && !isRefOfPin
+	if !repeatsImage && !repeatsDeletion {
 		return nil
 	}
 

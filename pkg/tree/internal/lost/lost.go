@@ -102,6 +102,9 @@ func (r Records) Decide(snap *catalog.Snapshot, tree Tree) (changes []*catalogv1
 		n := r.byRef[ref]
 		restored, _ := snap.Get(ref)
 		if isSettled(history, restored, n.record) {
+			if change := n.confirm(history, restored); change != nil {
+				changes = append(changes, change)
+			}
 			continue
 		}
 

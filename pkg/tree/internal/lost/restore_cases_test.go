@@ -16,6 +16,8 @@ func TestRestore_Cases(t *testing.T) {
 		backup, north, city, south int
 		early, late                []string
 		newSubscriber              string
+		// isDeleted means that the tag live must be gone everywhere, without a person's decision.
+		isDeleted bool
 	}{
 		{
 			name:     "a late tag keeps a purged image",
@@ -87,6 +89,16 @@ func TestRestore_Cases(t *testing.T) {
 			commands: "push next A, purge next, push live A, push live B",
 			backup:   2, north: 4, city: 4, south: 4, early: []string{north, south},
 		},
+		{
+			name:     "a purged tag was pushed and deleted again, and a late province knows only the push",
+			commands: "push live A, purge live, push live B, delete live",
+			backup:   2, north: 3, city: 3, south: 4, early: []string{south}, late: []string{north}, isDeleted: true,
+		},
+		{
+			name:     "a deleted tag was pushed and deleted again, and both provinces are late",
+			commands: "push live A, delete live, push live B, delete live",
+			backup:   2, north: 3, city: 3, south: 4, late: []string{south, north}, isDeleted: true,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)
@@ -111,6 +123,11 @@ func TestRestore_Cases(t *testing.T) {
 					newSubscriber: c.newSubscriber,
 				}
 				l.restore(m.now)
+
+				rec := recordOf(l.restored.Snapshot(), "live")
+				if c.isDeleted && (!catalog.Tombstone(rec) || l.serves[groupTag{north, "live"}] != "") {
+					t.Errorf("the deletion is lost: %v", rec)
+				}
 			}
 		})
 	}
