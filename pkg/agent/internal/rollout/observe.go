@@ -528,6 +528,12 @@ func (o *observer) whyOffline(h *treev1.SiteHealth) *sentence.Sentence {
 	return nil
 }
 
+// mayReconnect reports whether a site has only just become unreachable. Its group may be connecting again, for
+// example because its old certificate has expired.
+func (o *observer) mayReconnect(h *treev1.SiteHealth) bool {
+	return states.OfSite(h) == states.Unreachable && !status.Offline(h, o.sites[h.GetGroup()], o.now)
+}
+
 // confirmedRefState is like refState, but takes signed receipts into account. If receipts are required, a
 // released ref counts as delivered only when the site itself has confirmed it. Headquarters' own sites need no
 // receipts.
@@ -635,6 +641,8 @@ func (o *observer) inconclusiveState(
 	case verdict.Cause == status.OtherHistory:
 		return catalog.ObservedPending,
 			sentence.New("must-accept-history", "the group has the catalog of another history, and must accept this one first")
+	case o.mayReconnect(site):
+		return catalog.ObservedPending, o.whyOffline(site)
 	case o.whyOffline(site) != nil:
 		return catalog.ObservedOffline, o.whyOffline(site)
 	case outage != nil:
