@@ -17,14 +17,14 @@ func dataFile(dir, digest string) string {
 	return filepath.Join(dir, "data", "docker", "registry", "v2", "blobs", "sha256", word[:2], word, "data")
 }
 
-// TestEmbedded_DropDamaged: a damaged blob stays, whatever is uploaded, until its file is removed. Intact
-// content is not removed.
+// TestEmbedded_DropDamaged: a damaged blob stays until its file is removed, also after an upload by its SHA-256
+// digest. Intact content is not removed.
 func TestEmbedded_DropDamaged(t *testing.T) {
-	t.Run("SHA-256", func(t *testing.T) { dropDamaged(t, registry.DigestOf) })
-	t.Run("SHA-512", func(t *testing.T) { dropDamaged(t, longDigest) })
+	t.Run("SHA-256", func(t *testing.T) { dropDamaged(t, registry.DigestOf, false /* uploadRepairs */) })
+	t.Run("SHA-512", func(t *testing.T) { dropDamaged(t, longDigest, true /* uploadRepairs */) })
 }
 
-func dropDamaged(t *testing.T, digestOf func([]byte) string) {
+func dropDamaged(t *testing.T, digestOf func([]byte) string, uploadRepairs bool) {
 	dir := t.TempDir()
 	e := embedded(t, registry.EmbeddedConfig{Dir: dir})
 	c := client(t, registry.Config{URL: e.URL()})
@@ -50,14 +50,17 @@ func dropDamaged(t *testing.T, digestOf func([]byte) string) {
 	}
 	bad := append([]byte(nil), content...)
 	bad[500] ^= 1
-	must(t, os.WriteFile(dataFile(dir, registry.DigestOf(content)), bad, 0o600))
+	damage := func() { must(t, os.WriteFile(dataFile(dir, registry.DigestOf(content)), bad, 0o600)) }
+	damage()
 	must(t, c.DeleteBlob(t.Context(), repo, digest))
 	_, err := c.StatBlob(t.Context(), repo, digest)
 	wantIs(t, err, registry.ErrNotFound)
 	put()
-	if sound() {
-		t.Fatal("the registry replaced damaged content on upload: dropping it is not needed any more")
+	if got := sound(); got != uploadRepairs {
+		t.Fatalf("after an upload, the content is sound: %v", got)
 	}
+
+	damage()
 	if dropped, err := e.DropDamaged(t.Context(), digest); err != nil || !dropped {
 		t.Fatalf("damaged content: dropped %v, %v", dropped, err)
 	}

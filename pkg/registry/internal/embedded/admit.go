@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"math"
 	"net/http"
 	"path"
+	"path/filepath"
 	"strings"
 
 	"github.com/distribution/distribution/v3/registry/api/errcode"
@@ -48,13 +50,21 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 
 // checkDiskForUpload returns an error if the disk has no space for that many more bytes of the upload id.
 func (e *Registry) checkDiskForUpload(ctx context.Context, repo, id string, bytes int64) error {
-	// Admit may free space with Reclaim, which spares only the recorded pushes of clients from outside. So record
-	// this one first. The first request of an upload has no ID yet.
-	inProcess := isInProcess(ctx)
-	if !inProcess && uploadID.MatchString(id) {
-		e.collector.pushes.record(repo, id, true /* isWrite */)
+	if isInProcess(ctx) {
+		return e.cfg.Admit(ctx, bytes, true /* own */)
 	}
-	return e.cfg.Admit(ctx, bytes, inProcess)
+
+	var written int64
+	if uploadID.MatchString(id) { // The first request of an upload has no ID yet.
+		// Admit may free space with Reclaim, which spares only the recorded pushes. So record this one first.
+		e.collector.pushes.record(repo, id, true /* isWrite */)
+		written = blobSizeOrZero(filepath.Join(e.collector.repositoryPath(repo), "_uploads", id))
+	}
+
+	// The whole upload is copied when it is completed. A client can announce any length, so prevent an overflow.
+	bytes = min(bytes, math.MaxInt64/4)
+	copyBytes := written + bytes
+	return e.cfg.Admit(ctx, bytes+copyBytes, false /* own */)
 }
 
 // refuseUpload responds with status 507 and the reason, and lets Reclaim remove what the upload has written.

@@ -24,24 +24,35 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 		return sum, fmt.Errorf("listing the content of repositories: %w", err)
 	}
 
-	// The blobs are in the directories blobs/sha256/PREFIX/HEX, where PREFIX is the first two digits of HEX.
-	prefixes, err := os.ReadDir(filepath.Join(c.root, "blobs", "sha256"))
+	// A blob is under its SHA-512 digest only if a crash has prevented linkingDriver from moving it.
+	for _, algorithm := range []string{"sha256", "sha512"} {
+		if err := c.collectBlobsOf(ctx, algorithm, linked, cutoff, &sum); err != nil {
+			return sum, err
+		}
+	}
+	return sum, nil
+}
+
+// collectBlobsOf is like collectBlobs, for the blobs of one algorithm. It adds what it removes to sum.
+func (c *collector) collectBlobsOf(ctx context.Context, algorithm string, linked map[string]bool, cutoff time.Time, sum *Collection) error {
+	// The blobs are in the directories blobs/ALGORITHM/PREFIX/HEX, where PREFIX is the first two digits of HEX.
+	prefixes, err := os.ReadDir(filepath.Join(c.root, "blobs", algorithm))
 	if err != nil {
-		return sum, ignoreNotExist(err)
+		return ignoreNotExist(err)
 	}
 	for _, prefix := range prefixes {
-		dir := filepath.Join(c.root, "blobs", "sha256", prefix.Name())
+		dir := filepath.Join(c.root, "blobs", algorithm, prefix.Name())
 		blobs, err := os.ReadDir(dir)
 		if err != nil {
-			return sum, err
+			return err
 		}
 
 		for _, blob := range blobs {
 			if ctx.Err() != nil {
-				return sum, ctx.Err()
+				return ctx.Err()
 			}
-			digest := "sha256:" + blob.Name()
-			if linked[digest] || !oci.ValidDigest(digest) {
+			digest := algorithm + ":" + blob.Name()
+			if linked[digest] || !oci.IsSupportedDigest(digest) {
 				continue
 			}
 
@@ -49,7 +60,7 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 			size := blobSizeOrZero(blobDir)
 			removed, err := c.removeIfUnused(blobDir, dataFile, cutoff)
 			if err != nil {
-				return sum, err
+				return err
 			}
 			if removed {
 				sum.Blobs++
@@ -57,11 +68,10 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 			}
 		}
 	}
-	return sum, nil
+	return nil
 }
 
-// blobSizeOrZero returns the size of the blob in blobDir. The size is only for the statistics, so an error is
-// ignored.
+// blobSizeOrZero returns the size of the blob or the upload in blobDir, or 0 if it can't be read.
 func blobSizeOrZero(blobDir string) int64 {
 	fi, err := os.Stat(filepath.Join(blobDir, dataFile))
 	if err != nil {

@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/distribution/distribution/v3/configuration"
+	repositorymiddleware "github.com/distribution/distribution/v3/registry/middleware/repository"
+	storagemiddleware "github.com/distribution/distribution/v3/registry/storage/driver/middleware"
 	"github.com/sirupsen/logrus"
 
 	"github.com/fanout-io/fanout/internal/distribution"
@@ -278,7 +280,8 @@ func (e *Registry) Run(ctx context.Context) error {
 // newServer returns the HTTP server for app, which is the handler of the distribution registry.
 func (e *Registry) newServer(app http.Handler, hooks *hookSender) *http.Server {
 	// Wrap the distribution registry from the inside out. A request passes these handlers in the reverse order.
-	handler := keepLongDigest(app)                            // answers with the SHA-512 digest if the request has used one
+	handler := putOpaquely(app)                               // accepts any artifactType and subject
+	handler = keepLongDigest(handler)                         // answers with the SHA-512 digest if the request has used one
 	handler = e.mountFromSpool(handler)                       // takes the files of the agent's blobs without a copy
 	handler = hooks.watch(handler)                            // sends notifications of changes
 	handler = e.handleReferrers(handler)                      // keeps and serves the lists of referrers
@@ -341,6 +344,14 @@ func (e *Registry) listener() net.Listener {
 	return tls.NewListener(e.ln, conf)
 }
 
+// registerMiddleware registers the middleware of this package with the distribution registry.
+var registerMiddleware = sync.OnceFunc(func() {
+	// Register fails only if the name is taken.
+	_ = storagemiddleware.Register(middlewareName, wrapStorage)
+	_ = repositorymiddleware.Register(middlewareName, wrapRepository)
+	registerOpaqueTypes()
+})
+
 // startDistribution returns the handler of the distribution registry, and a function that stops it.
 func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop func() error, err error) {
 	registerMiddleware()
@@ -360,6 +371,7 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 					usageOption:    e.collector.usage,
 				},
 			}},
+			"repository": {{Name: middlewareName}},
 		},
 	}
 

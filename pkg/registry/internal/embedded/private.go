@@ -6,11 +6,9 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/distribution/distribution/v3/registry/api/errcode"
 	"github.com/distribution/distribution/v3/registry/storage/driver"
-	middleware "github.com/distribution/distribution/v3/registry/storage/driver/middleware"
 
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
@@ -83,26 +81,20 @@ func (p privateRepository) withoutHiddenMount(r *http.Request) *http.Request {
 	return upload
 }
 
-// middlewareName is the name of hidingDriver among the storage middleware of the distribution registry. It is
-// also the key of the option that contains the privateRepository.
+// middlewareName is the name of this package's middleware in the distribution registry. It is also the key of the
+// option that contains the privateRepository.
 const middlewareName = "fanout-private"
 
 // usageOption is the key of the middleware's option that contains the *usage for the linkingDriver.
 const usageOption = "usage"
 
-// registerMiddleware registers wrapStorage as a storage middleware of the distribution registry.
-var registerMiddleware = sync.OnceFunc(func() {
-	// Register fails only if the name is taken.
-	_ = middleware.Register(middlewareName, wrapStorage)
-})
-
-// wrapStorage wraps the storage driver of the distribution registry in both drivers of this package.
-// linkingDriver corrects the links of blobs that are mounted by SHA-512, and hidingDriver filters the lists.
+// wrapStorage wraps the storage driver of the distribution registry in the drivers of this package.
 func wrapStorage(_ context.Context, d driver.StorageDriver, options map[string]any) (driver.StorageDriver, error) {
 	p, _ := options[middlewareName].(privateRepository)
 	u, _ := options[usageOption].(*usage)
-	linking := linkingDriver{StorageDriver: d, usage: u}
-	return hidingDriver{StorageDriver: linking, private: p}, nil
+	d = ownUploadDriver{StorageDriver: d, usage: u}
+	d = linkingDriver{StorageDriver: d, usage: u}
+	return hidingDriver{StorageDriver: d, private: p}, nil
 }
 
 // hidingDriver is a storage driver whose lists omit hold tags, the private repository, and the repositories

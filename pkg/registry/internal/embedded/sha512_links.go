@@ -3,9 +3,11 @@ package embedded
 import (
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"crypto/sha512"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"io/fs"
 	"os"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/distribution/distribution/v3/registry/storage/driver"
 
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
@@ -25,21 +28,21 @@ import (
 //	_layers/sha512/LONG/link     contains sha256:SHORT
 //	_layers/sha256/SHORT/link    contains sha256:SHORT
 //
-// When the distribution registry mounts a blob from another repository, it writes the requested digest into
-// the link. A long link then contains sha512:LONG, so it points to itself, and is called "unresolved".
-// linkingDriver prevents that, but an existing storage may still contain such links.
+// After an upload or a mount, the distribution registry writes the requested digest into the link. A long link
+// then contains sha512:LONG, so it points to itself, and is called "unresolved". The registry also stores the
+// upload under that digest. linkingDriver corrects both, but an existing storage may still contain such links.
 
 // errUnresolved means that a long link does not contain a SHA-256 digest.
 var errUnresolved = errors.New("the link does not name a stored blob")
 
-// linkingDriver is a storage driver with which a mount creates the same links as an upload.
+// linkingDriver is a storage driver that keeps each blob under its SHA-256 digest.
 type linkingDriver struct {
 	driver.StorageDriver
 	usage *usage
 }
 
 // PutContent implements driver.StorageDriver. Instead of a long link that would point to itself, it writes a
-// resolved link. If that fails, the registry begins an upload instead of the mount.
+// resolved link. If that fails for a mount, the registry begins an upload instead.
 func (d linkingDriver) PutContent(ctx context.Context, path string, content []byte) error {
 	// The path of a long link ends in REPO/_layers/sha512/LONG/link.
 	repo, rest, isLongLink := strings.Cut(strings.TrimPrefix(path, repositoriesInDriver), "/_layers/sha512/")
@@ -47,10 +50,38 @@ func (d linkingDriver) PutContent(ctx context.Context, path string, content []by
 		target := string(content)
 		pointsToItself := rest == digests.Hex(target)+"/"+linkFile
 		if pointsToItself {
-			return d.usage.resolveLongLink(repo, target)
+			return d.linkLongDigest(ctx, repo, target)
 		}
 	}
 	return d.StorageDriver.PutContent(ctx, path, content)
+}
+
+// linkLongDigest links a repository to a blob that was uploaded or mounted by its SHA-512 digest. It moves an upload
+// to the place of its SHA-256 digest.
+func (d linkingDriver) linkLongDigest(ctx context.Context, repo, longDigest string) error {
+	stored, err := d.usage.hashBlob(context.WithoutCancel(ctx), longDigest, sha256.New())
+	if errors.Is(err, fs.ErrNotExist) { // This is a mount, or another request has moved the same upload.
+		return d.usage.resolveLongLink(repo, longDigest)
+	}
+	if err != nil {
+		return err
+	}
+
+	// The links come first, so that such another request finds either the file or a link.
+	if err := d.usage.writeLongLink(repo, longDigest, stored); err != nil {
+		return err
+	}
+
+	from := d.usage.blobPath(longDigest)
+	to := d.usage.blobPath(stored)
+	if err := os.MkdirAll(to, 0o777); err != nil {
+		return err
+	}
+	if err := os.Rename(filepath.Join(from, dataFile), filepath.Join(to, dataFile)); ignoreNotExist(err) != nil {
+		return err
+	}
+	_ = os.Remove(from) // This fails if another upload has arrived, and its request then removes the directory.
+	return atomicfile.SyncDir(to)
 }
 
 // longLinks returns the SHA-512 digests for which a repository has links.
@@ -172,7 +203,7 @@ func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[st
 	}
 
 	for _, stored := range unneeded {
-		longDigest, err := v.collector.longDigestOf(ctx, stored)
+		longDigest, err := v.collector.hashBlob(ctx, stored, sha512.New())
 		if errors.Is(err, fs.ErrNotExist) { // the link leads to no blob
 			removable = append(removable, stored)
 			continue
@@ -190,15 +221,14 @@ func (v *repositoryView) resolveByContent(ctx context.Context, unresolved map[st
 	return removable, nil
 }
 
-// longDigestOf reads a stored blob, and returns its SHA-512 digest.
-func (u *usage) longDigestOf(ctx context.Context, stored string) (string, error) {
+// hashBlob reads a stored blob, and returns its digest by the algorithm of h.
+func (u *usage) hashBlob(ctx context.Context, stored string, h hash.Hash) (string, error) {
 	f, err := os.Open(filepath.Join(u.blobPath(stored), dataFile))
 	if err != nil {
 		return "", err
 	}
 	defer f.Close()
 
-	h := sha512.New()
 	if _, err := io.Copy(h, contextReader{ctx, f}); err != nil {
 		return "", err
 	}

@@ -1,0 +1,89 @@
+package embedded
+
+import (
+	"context"
+	"crypto/rand"
+	"net/http"
+	"strings"
+
+	"github.com/distribution/distribution/v3"
+	"github.com/distribution/distribution/v3/registry/api/errcode"
+	"github.com/distribution/distribution/v3/registry/storage"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/registry/oci"
+)
+
+// This file decides which manifests the distribution registry accepts, and what it stores for them:
+//
+//   - It keeps no lists of referrers of its own, and does not serve them. The fallback tags are the only lists.
+//   - It accepts an OCI manifest whose artifactType or subject breaks the specification. Other registries accept
+//     those, and a site must be able to store whatever headquarters has.
+//   - It refuses a manifest that is put by a SHA-512 digest, since the storage has all content under SHA-256.
+
+// wrapRepository is the repository middleware of the distribution registry.
+func wrapRepository(_ context.Context, r distribution.Repository, _ map[string]any) (distribution.Repository, error) {
+	return plainRepository{r}, nil
+}
+
+// plainRepository is a repository whose manifests are plainManifests.
+type plainRepository struct{ distribution.Repository }
+
+// Manifests implements distribution.Repository.
+func (r plainRepository) Manifests(ctx context.Context, options ...distribution.ManifestServiceOption) (distribution.ManifestService, error) {
+	manifests, err := r.Repository.Manifests(ctx, append(options, storage.SkipReferrerIndexing())...)
+	if err != nil {
+		return nil, err
+	}
+	return plainManifests{manifests}, nil
+}
+
+// plainManifests is no distribution.ReferrerLister, so the distribution registry does not offer the referrers API.
+type plainManifests struct{ distribution.ManifestService }
+
+// Put implements distribution.ManifestService.
+func (m plainManifests) Put(ctx context.Context, manifest distribution.Manifest, options ...distribution.ManifestServiceOption) (digest.Digest, error) {
+	for _, option := range options {
+		if o, ok := option.(distribution.WithManifestDigestAlgorithmOption); ok && o.Algorithm != digest.SHA256 {
+			return "", errcode.ErrorCodeDigestInvalid.WithMessage("put a manifest by a tag or by its SHA-256 digest")
+		}
+	}
+
+	if opaque, ok := manifest.(opaqueManifest); ok {
+		manifest = opaque.Manifest
+	}
+	return m.ManifestService.Put(ctx, manifest, options...)
+}
+
+// opaqueManifest hides the artifactType and the subject of a manifest. The distribution registry has no setting that
+// turns its check of them off, and makes that check before any middleware sees the manifest.
+type opaqueManifest struct{ distribution.Manifest }
+
+// opaqueSuffix turns the media type of an OCI manifest or index into one that is parsed as an opaqueManifest. It is
+// random, so that no client can send such a type.
+var opaqueSuffix = "." + strings.ToLower(rand.Text())
+
+// registerOpaqueTypes tells the distribution registry how to parse the media types with opaqueSuffix.
+func registerOpaqueTypes() {
+	for _, mediaType := range []string{registry.MediaTypeOCIManifest, registry.MediaTypeOCIIndex} {
+		parse := func(content []byte) (distribution.Manifest, distribution.Descriptor, error) {
+			manifest, descriptor, err := distribution.UnmarshalManifest(mediaType, content)
+			return opaqueManifest{manifest}, descriptor, err
+		}
+		_ = distribution.RegisterManifestSchema(mediaType+opaqueSuffix, parse) // This fails only if the type is taken.
+	}
+}
+
+// putOpaquely wraps the distribution registry, and makes it parse each OCI manifest and index as an opaqueManifest.
+func putOpaquely(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mediaType := oci.MediaType(r.Header)
+		isOCI := mediaType == registry.MediaTypeOCIManifest || mediaType == registry.MediaTypeOCIIndex
+		if r.Method == http.MethodPut && isOCI {
+			r = r.Clone(r.Context())
+			r.Header.Set("Content-Type", mediaType+opaqueSuffix)
+		}
+		next.ServeHTTP(w, r)
+	})
+}
