@@ -261,7 +261,10 @@ func (u *upgradeTree) rollBack() {
 
 func (u *upgradeTree) finalize() {
 	u.t.Helper()
-	u.hq.run("fanoutctl rollout finalize " + upgraderef.Repository + " --yes")
+	out := u.hq.run("fanoutctl rollout finalize " + upgraderef.Repository + " --yes 2>&1")
+	if !strings.Contains(out, "The upgrade is final.") {
+		u.t.Errorf("finalize does not confirm its success:\n%s", out)
+	}
 }
 
 // ask runs fanoutctl at headquarters, and decodes its document. A document counts also if the exit code reports a problem.
