@@ -7,11 +7,8 @@ package distribution
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"net/http"
-	"reflect"
 
 	"github.com/distribution/distribution/v3/configuration"
 	"github.com/distribution/distribution/v3/registry/handlers"
@@ -30,26 +27,5 @@ func Start(ctx context.Context, conf *configuration.Configuration) (handler http
 	}()
 
 	app := handlers.NewApp(ctx, conf)
-	stop = func() error { return errors.Join(app.Shutdown(), closeEvents(app)) }
-	return app, stop, nil
-}
-
-// closeEvents ends the goroutine that distributes the events of an app. App.Shutdown leaves it running, and only an
-// unexported field refers to it.
-func closeEvents(app *handlers.App) error {
-	events := reflect.ValueOf(app).Elem().FieldByName("events")
-	if events.Kind() != reflect.Struct {
-		return nil
-	}
-	field := events.FieldByName("sink")
-	if !field.IsValid() {
-		return nil
-	}
-
-	// Package reflect refuses to return the value of an unexported field, so read it through its address.
-	value := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
-	if sink, ok := value.Interface().(io.Closer); ok {
-		return sink.Close()
-	}
-	return nil
+	return app, app.Shutdown, nil
 }

@@ -2,12 +2,16 @@ package registry_test
 
 import (
 	"context"
+	"errors"
 	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -18,13 +22,16 @@ import (
 func TestEmbedded_UnusualManifests(t *testing.T) {
 	s := newSignedRegistry(t, registry.EmbeddedConfig{})
 	signature := s.signature("a")
+	index := registrytest.NewIndex(s.subject)
 	untyped := registry.Manifest{Content: s.subject.Content}
 	for name, m := range map[string]registry.Manifest{
 		"a type without a slash":         replaced(signature, "application/signature", "signature"),
 		"an empty config without a type": replaced(signature, `"artifactType": "application/signature",`, ""),
 		"a subject without a type":       registrytest.NewArtifact("application/signature", "a", &untyped).Manifest,
+		"an image with null entries":     replaced(s.subject, `"schemaVersion"`, `"manifests": null, "schemaVersion"`),
+		"an index with null layers":      replaced(index, `"schemaVersion"`, `"layers": null, "schemaVersion"`),
 	} {
-		if m.Digest == signature.Digest {
+		if slices.Contains([]string{signature.Digest, s.subject.Digest, index.Digest}, m.Digest) {
 			t.Fatalf("%s: nothing was replaced in %s", name, m.Content)
 		}
 		s.put("client", m)
@@ -35,6 +42,9 @@ func TestEmbedded_UnusualManifests(t *testing.T) {
 			t.Errorf("%s is served as %q, %v", name, got.MediaType, err)
 		}
 	}
+
+	ambiguous := replaced(s.subject, `"schemaVersion"`, `"manifests": [], "schemaVersion"`)
+	s.send(http.MethodPut, "/v2/"+repo+"/manifests/client", ambiguous, http.StatusBadRequest)
 }
 
 // TestEmbedded_StoresOnlyWhatItCollects: the storage has no file of a kind that the collector of this or an earlier
@@ -62,16 +72,31 @@ func TestEmbedded_StoresOnlyWhatItCollects(t *testing.T) {
 	}))
 }
 
-// TestCollect_UploadLeftUnderLongDigest: a collection removes an upload that a crash has left under its SHA-512 digest.
+// TestCollect_UploadLeftUnderLongDigest: a collection removes an upload that a crash has left under its SHA-512 digest,
+// unless the client has pushed it again.
 func TestCollect_UploadLeftUnderLongDigest(t *testing.T) {
 	s := newSharedLayer(t)
-	sum := strings.TrimPrefix(longDigest(layer(2)), "sha512:")
-	left := filepath.Join(s.dir, "data", "docker", "registry", "v2", "blobs", "sha512", sum[:2], sum)
-	must(t, os.MkdirAll(left, 0o777))
-	must(t, os.WriteFile(filepath.Join(left, "data"), layer(2), 0o600))
+	leave := func(content []byte) (dir string) {
+		sum := strings.TrimPrefix(longDigest(content), "sha512:")
+		dir = filepath.Join(s.dir, "data", "docker", "registry", "v2", "blobs", "sha512", sum[:2], sum)
+		must(t, os.MkdirAll(dir, 0o777))
+		must(t, os.WriteFile(filepath.Join(dir, "data"), content, 0o600))
+		return dir
+	}
+	abandoned := leave(layer(2))
+	leave(layer(3))
+	age(t, s.dir, 2*grace)
+
+	_, err := s.c.PushBlob(t.Context(), firstRepo, longDigest(layer(3)), registrytest.Whole(layer(3)))
+	must(t, err)
+	blob, err := os.Stat(dataFile(s.dir, registry.DigestOf(layer(3))))
+	must(t, err)
+	if time.Since(blob.ModTime()) > grace {
+		t.Error("the blob that was pushed again looks unused")
+	}
 
 	s.collectTwice(t)
-	_, err := os.Stat(left)
+	_, err = os.Stat(abandoned)
 	wantIs(t, err, fs.ErrNotExist)
 	whole(t, s.c, secondRepo, "v1")
 }
@@ -120,4 +145,26 @@ func TestEmbedded_CopyOfUpload(t *testing.T) {
 			t.Errorf("%s: the blob is a copy of the upload: %v", tt.name, isCopy)
 		}
 	}
+}
+
+// TestEmbedded_AdmitsTheCopy: the request that completes an upload is refused if the disk has filled up since its last byte.
+func TestEmbedded_AdmitsTheCopy(t *testing.T) {
+	var isFull atomic.Bool
+	s := newSignedRegistry(t, registry.EmbeddedConfig{Admit: func(context.Context, int64, bool) error {
+		if isFull.Load() {
+			return errors.New("the disk is full")
+		}
+		return nil
+	}})
+
+	none := registry.Manifest{}
+	header, _ := s.send(http.MethodPost, "/v2/"+repo+"/blobs/uploads/", none, http.StatusAccepted)
+	header, _ = s.send(http.MethodPatch, strings.TrimPrefix(header.Get("Location"), s.URL()),
+		registry.Manifest{MediaType: "application/octet-stream", Content: layer(1)}, http.StatusAccepted)
+	complete := strings.TrimPrefix(header.Get("Location"), s.URL()) + "&digest=" + registry.DigestOf(layer(1))
+
+	isFull.Store(true)
+	s.send(http.MethodPut, complete, none, http.StatusInsufficientStorage)
+	isFull.Store(false)
+	s.send(http.MethodPut, complete, none, http.StatusCreated)
 }

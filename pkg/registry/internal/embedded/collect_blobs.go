@@ -24,7 +24,7 @@ func (c *collector) collectBlobs(ctx context.Context, cutoff time.Time) (sum Col
 		return sum, fmt.Errorf("listing the content of repositories: %w", err)
 	}
 
-	// A blob is under its SHA-512 digest only if a crash has prevented linkingDriver from moving it.
+	// A blob is under its SHA-512 digest only if linkingDriver has failed to move it.
 	for _, algorithm := range []string{"sha256", "sha512"} {
 		if err := c.collectBlobsOf(ctx, algorithm, linked, cutoff, &sum); err != nil {
 			return sum, err

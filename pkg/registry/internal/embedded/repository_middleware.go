@@ -3,10 +3,13 @@ package embedded
 import (
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"net/http"
 	"strings"
 
 	"github.com/distribution/distribution/v3"
+	"github.com/distribution/distribution/v3/manifest/manifestlist"
+	"github.com/distribution/distribution/v3/manifest/ocischema"
 	"github.com/distribution/distribution/v3/registry/api/errcode"
 	"github.com/distribution/distribution/v3/registry/storage"
 	"github.com/opencontainers/go-digest"
@@ -60,27 +63,67 @@ func (m plainManifests) Put(ctx context.Context, manifest distribution.Manifest,
 // turns its check of them off, and makes that check before any middleware sees the manifest.
 type opaqueManifest struct{ distribution.Manifest }
 
-// opaqueSuffix turns the media type of an OCI manifest or index into one that is parsed as an opaqueManifest. It is
-// random, so that no client can send such a type.
+// opaqueSuffix turns one of opaqueTypes into a media type that parseOpaque parses. It is random, so that no client can
+// send such a type.
 var opaqueSuffix = "." + strings.ToLower(rand.Text())
+
+// decodableManifest is a manifest of the distribution registry that can be decoded without its checks.
+type decodableManifest interface {
+	distribution.Manifest
+	json.Unmarshaler
+}
+
+// opaqueTypes has the media types that the distribution registry checks too strictly, and a constructor for each.
+var opaqueTypes = map[string]func() decodableManifest{
+	registry.MediaTypeOCIManifest: func() decodableManifest { return &ocischema.DeserializedManifest{} },
+	registry.MediaTypeOCIIndex:    func() decodableManifest { return &ocischema.DeserializedImageIndex{} },
+	registry.MediaTypeDockerList:  func() decodableManifest { return &manifestlist.DeserializedManifestList{} },
+}
 
 // registerOpaqueTypes tells the distribution registry how to parse the media types with opaqueSuffix.
 func registerOpaqueTypes() {
-	for _, mediaType := range []string{registry.MediaTypeOCIManifest, registry.MediaTypeOCIIndex} {
+	for mediaType := range opaqueTypes {
 		parse := func(content []byte) (distribution.Manifest, distribution.Descriptor, error) {
-			manifest, descriptor, err := distribution.UnmarshalManifest(mediaType, content)
-			return opaqueManifest{manifest}, descriptor, err
+			return parseOpaque(mediaType, content)
 		}
 		_ = distribution.RegisterManifestSchema(mediaType+opaqueSuffix, parse) // This fails only if the type is taken.
 	}
 }
 
-// putOpaquely wraps the distribution registry, and makes it parse each OCI manifest and index as an opaqueManifest.
+// parseOpaque parses a manifest of one of opaqueTypes.
+func parseOpaque(mediaType string, content []byte) (distribution.Manifest, distribution.Descriptor, error) {
+	manifest, descriptor, err := distribution.UnmarshalManifest(mediaType, content)
+	if err == nil || !isUnambiguous(mediaType, content) {
+		return opaqueManifest{manifest}, descriptor, err
+	}
+
+	decoded := opaqueTypes[mediaType]()
+	descriptor = distribution.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(content), Size: int64(len(content))}
+	return opaqueManifest{decoded}, descriptor, decoded.UnmarshalJSON(content)
+}
+
+// isUnambiguous reports whether a manifest states its media type, and has no values that belong to another kind. The
+// distribution registry also refuses an image with "manifests": null, or an index with "layers": null.
+func isUnambiguous(mediaType string, content []byte) bool {
+	var fields struct {
+		MediaType                 string
+		Manifests, Config, Layers any
+	}
+	if json.Unmarshal(content, &fields) != nil || fields.MediaType != mediaType {
+		return false
+	}
+
+	if mediaType == registry.MediaTypeOCIManifest {
+		return fields.Manifests == nil
+	}
+	return fields.Config == nil && fields.Layers == nil
+}
+
+// putOpaquely wraps the distribution registry, and makes it parse the manifests of opaqueTypes with parseOpaque.
 func putOpaquely(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mediaType := oci.MediaType(r.Header)
-		isOCI := mediaType == registry.MediaTypeOCIManifest || mediaType == registry.MediaTypeOCIIndex
-		if r.Method == http.MethodPut && isOCI {
+		if r.Method == http.MethodPut && opaqueTypes[mediaType] != nil {
 			r = r.Clone(r.Context())
 			r.Header.Set("Content-Type", mediaType+opaqueSuffix)
 		}

@@ -59,6 +59,12 @@ func (d linkingDriver) PutContent(ctx context.Context, path string, content []by
 // linkLongDigest links a repository to a blob that was uploaded or mounted by its SHA-512 digest. It moves an upload
 // to the place of its SHA-256 digest.
 func (d linkingDriver) linkLongDigest(ctx context.Context, repo, longDigest string) error {
+	// The registry keeps a file that an earlier attempt has left, so that file may look unused.
+	from := d.usage.blobPath(longDigest)
+	if err := d.usage.renew(filepath.Join(from, dataFile)); err != nil {
+		return err
+	}
+
 	stored, err := d.usage.hashBlob(context.WithoutCancel(ctx), longDigest, sha256.New())
 	if errors.Is(err, fs.ErrNotExist) { // This is a mount, or another request has moved the same upload.
 		return d.usage.resolveLongLink(repo, longDigest)
@@ -72,12 +78,15 @@ func (d linkingDriver) linkLongDigest(ctx context.Context, repo, longDigest stri
 		return err
 	}
 
-	from := d.usage.blobPath(longDigest)
 	to := d.usage.blobPath(stored)
 	if err := os.MkdirAll(to, 0o777); err != nil {
 		return err
 	}
-	if err := os.Rename(filepath.Join(from, dataFile), filepath.Join(to, dataFile)); ignoreNotExist(err) != nil {
+	err = os.Rename(filepath.Join(from, dataFile), filepath.Join(to, dataFile))
+	if errors.Is(err, fs.ErrNotExist) { // Either another request has moved the file, or a collection has removed it.
+		_, err = os.Stat(filepath.Join(to, dataFile))
+	}
+	if err != nil {
 		return err
 	}
 	_ = os.Remove(from) // This fails if another upload has arrived, and its request then removes the directory.
