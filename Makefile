@@ -5,9 +5,9 @@ VERSION ?=
 LDFLAGS = $(if $(VERSION),-ldflags "-X main.version=$(VERSION)")
 BUF ?= $(TOOL) buf
 
-# The compiler, the linters and the tests are faster if they collect garbage less often. The demo and the measurements
-# keep Go's default.
-FAST = GOGC=400
+# The compiler, the linters and the tests are faster if they collect garbage less often, and if the compiler leaves out
+# what only a debugger reads. The running demo, the measurements and the packages keep Go's defaults.
+FAST = GOGC=400 GOFLAGS="$(strip $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false)"
 
 .PHONY: help
 help: ## show this list
@@ -23,14 +23,13 @@ CLIENTS ?= windows/amd64 darwin/arm64
 .PHONY: package
 package: ## write static programs, .deb, .rpm, a container image and a build for upgrades for ARCHS="amd64 arm64", and fanoutctl for CLIENTS="windows/amd64 darwin/arm64", to dist/; SIGNING_KEY and UPGRADE_KEY sign them
 	rm -rf dist
-	$(FAST) GO="$(GO)" $(GO) run ./internal/tools/pack "$(VERSION)" dist $(ARCHS) $(CLIENTS)
+	GOGC=400 GO="$(GO)" $(GO) run ./internal/tools/pack "$(VERSION)" dist $(ARCHS) $(CLIENTS)
 
 .PHONY: demo
 demo: build ## show what fanout does, with nine sites on this machine until Ctrl-C
 	@./bin/fanoutctl demo --story
 
-# The tests are compiled with Go's default flags. So they share one build with "make build", the linters and a plain
-# "go test". TESTFLAGS=-count=1 turns Go's cache of results off.
+# The tests share one build with "make build" and the linters. TESTFLAGS=-count=1 turns Go's cache of results off.
 TEST = $(FAST) $(GO) test -vet=off -timeout 25m $(TESTFLAGS)
 # The property tests get the same draws each time. With RAPID_SEED=0, they get fresh ones.
 export RAPID_SEED ?= 1

@@ -24,8 +24,8 @@ var building sync.Mutex
 // skipped.
 func releasePrograms(t testing.TB, commit string) (dir string) {
 	t.Helper()
-	// The flags are those of .ci/api, so Go compiles a release once for both. Libraries get the default flags, so Go's
-	// cache has them. The rest takes longer to optimize than to run.
+	// The flags are those of .ci/api, so Go compiles a release once for both. Libraries get the flags of the tests, so
+	// Go's cache has them. The rest takes longer to optimize than to run.
 	return buildRelease(t, commit, commit, "-gcflags=./...=-N -l -dwarf=false")
 }
 

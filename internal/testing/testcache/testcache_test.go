@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,13 +60,19 @@ func TestGoCommand(t *testing.T) {
 	} {
 		write(t, filepath.Join(dir, name), text)
 	}
+
+	// Other flags may turn the cache off. With those for the compiler, Go's cache already has the standard library.
+	flags := slices.DeleteFunc(strings.Fields(os.Getenv("GOFLAGS")), func(flag string) bool {
+		return !strings.HasPrefix(flag, "-gcflags=")
+	})
+
 	for i, step := range []struct {
 		changed string
 		cached  bool
 	}{{"unused", false}, {"unused", true}, {"read", false}, {"sources/a/old", false}, {"sources/a/new", false}} {
 		write(t, filepath.Join(dir, step.changed), "changed")
 		cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", ".")
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOFLAGS=")
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOFLAGS="+strings.Join(flags, " "))
 		out, err := cmd.CombinedOutput()
 		if err != nil || strings.Contains(string(out), "(cached)") != step.cached {
 			t.Errorf("step %d, %+v: %v: %s", i, step, err, out)
