@@ -285,7 +285,9 @@ func (s *site) restartWith(old, replacement string) {
 func (s *site) startRegistry(notifies bool) {
 	s.t.Helper()
 	_, s.killRegistry = s.spawn(func(e *env.Env) (runner, error) {
-		cfg := registry.EmbeddedConfig{Dir: filepath.Join(s.dir, "registry"), Listen: s.addr(5000), Env: registryfixture.WithoutReferrersAPI(e)}
+		dir := filepath.Join(s.dir, "registry")
+		likeAnotherProduct := registryfixture.KeepingDamagedFiles(registryfixture.WithoutReferrersAPI(e), dir)
+		cfg := registry.EmbeddedConfig{Dir: dir, Listen: s.addr(5000), Env: likeAnotherProduct}
 		if notifies {
 			cfg.HookURL = "http://" + s.addr(7402) + "/hooks/distribution"
 		}

@@ -72,7 +72,7 @@ type EmbeddedConfig struct {
 
 	// Admit, if set, returns an error if the disk has no space for the given number of further bytes of an
 	// upload. The client gets the text of the error with status 507. own is true for clients from
-	// Embedded.Client. For other clients, the number includes the copy with which an upload is completed.
+	// Embedded.Client.
 	Admit func(ctx context.Context, bytes int64, own bool) error
 	// MoveBlob, if set, renames a file that has the content of a SHA-256 digest to path. The file must be verified and
 	// synced, since the registry does neither. It is called for the agent's own deliveries. If it fails, the agent

@@ -1,15 +1,15 @@
 package registry_test
 
 import (
-	"context"
-	"errors"
+	"bufio"
+	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -101,70 +101,66 @@ func TestCollect_UploadLeftUnderLongDigest(t *testing.T) {
 	whole(t, s.c, secondRepo, "v1")
 }
 
-// TestEmbedded_CopyOfUpload: a client's upload is stored as a copy, and Admit is asked for the space of both. The
-// agent's upload needs its space once.
+// TestEmbedded_CopyOfUpload: the file of an upload becomes the blob, so a layer needs its space once. But if another
+// request has the upload open, the blob is a copy, which that request can't change.
 func TestEmbedded_CopyOfUpload(t *testing.T) {
-	dir := t.TempDir()
-	type admission struct {
-		bytes  int64
-		upload *os.File // It stays open, so that no other file gets its inode.
-	}
-	admitted := make(chan admission, 1)
-	admit := func(_ context.Context, bytes int64, _ bool) error {
-		uploads, _ := filepath.Glob(filepath.Join(dir, "data/docker/registry/v2/repositories", repo, "_uploads/*/data"))
-		upload, err := os.Open(strings.Join(uploads, ""))
-		admitted <- admission{bytes, upload}
-		return err
-	}
-	e := embedded(t, registry.EmbeddedConfig{Dir: dir, Admit: admit})
-	own, err := e.Client(registry.Config{})
-	must(t, err)
-	t.Cleanup(own.CloseIdle)
+	for _, isOpen := range []bool{false, true} {
+		dir := t.TempDir()
+		s := newSignedRegistry(t, registry.EmbeddedConfig{Dir: dir})
+		none := registry.Manifest{}
+		content := registry.Manifest{MediaType: "application/octet-stream", Content: layer(1)}
+		digest := registry.DigestOf(content.Content)
 
-	for _, tt := range []struct {
-		name    string
-		client  *registry.Client
-		content []byte
-		files   int
-	}{
-		{"the agent", own, layer(1), 1},
-		{"a client", client(t, registry.Config{URL: e.URL()}), layer(2), 2},
-	} {
-		pushBlob(t, tt.client, repo, tt.content)
-		got := <-admitted
-		defer got.upload.Close()
-		if want := int64(tt.files * len(tt.content)); got.bytes != want {
-			t.Errorf("%s: Admit was asked for %d bytes, want %d", tt.name, got.bytes, want)
+		header, _ := s.send(http.MethodPost, "/v2/"+repo+"/blobs/uploads/", none, http.StatusAccepted)
+		header, _ = s.send(http.MethodPatch, strings.TrimPrefix(header.Get("Location"), s.URL()), content, http.StatusAccepted)
+		location := strings.TrimPrefix(header.Get("Location"), s.URL())
+
+		// The file stays open, so that no other file gets its inode.
+		file, err := os.Open(filepath.Join(dir, "data/docker/registry/v2/repositories", repo, "_uploads",
+			header.Get("Docker-Upload-UUID"), "data"))
+		must(t, err)
+		defer file.Close()
+
+		finishWrite := func() {}
+		if isOpen {
+			finishWrite = beginWrite(t, s.Addr().String(), location)
 		}
+		s.send(http.MethodPut, location+"&digest="+digest, none, http.StatusCreated)
+		finishWrite()
 
-		upload, err := got.upload.Stat()
+		upload, err := file.Stat()
 		must(t, err)
-		blob, err := os.Stat(dataFile(dir, registry.DigestOf(tt.content)))
+		blob, err := os.Stat(dataFile(dir, digest))
 		must(t, err)
-		if isCopy := !os.SameFile(upload, blob); isCopy != (tt.files == 2) {
-			t.Errorf("%s: the blob is a copy of the upload: %v", tt.name, isCopy)
+		if isCopy := !os.SameFile(upload, blob); isCopy != isOpen {
+			t.Errorf("the upload was open: %v, and the blob is a copy: %v", isOpen, isCopy)
+		}
+		if blob.Size() != int64(len(content.Content)) {
+			t.Errorf("the upload was open: %v, and the blob has grown to %d bytes", isOpen, blob.Size())
 		}
 	}
 }
 
-// TestEmbedded_AdmitsTheCopy: the request that completes an upload is refused if the disk has filled up since its last byte.
-func TestEmbedded_AdmitsTheCopy(t *testing.T) {
-	var isFull atomic.Bool
-	s := newSignedRegistry(t, registry.EmbeddedConfig{Admit: func(context.Context, int64, bool) error {
-		if isFull.Load() {
-			return errors.New("the disk is full")
-		}
-		return nil
-	}})
+// beginWrite sends a request to an upload, and returns when the registry waits for its body. finish sends the body, and
+// waits for the response.
+func beginWrite(t *testing.T, addr, location string) (finish func()) {
+	conn, err := net.Dial("tcp", addr)
+	must(t, err)
+	t.Cleanup(func() { conn.Close() })
 
-	none := registry.Manifest{}
-	header, _ := s.send(http.MethodPost, "/v2/"+repo+"/blobs/uploads/", none, http.StatusAccepted)
-	header, _ = s.send(http.MethodPatch, strings.TrimPrefix(header.Get("Location"), s.URL()),
-		registry.Manifest{MediaType: "application/octet-stream", Content: layer(1)}, http.StatusAccepted)
-	complete := strings.TrimPrefix(header.Get("Location"), s.URL()) + "&digest=" + registry.DigestOf(layer(1))
+	responses := bufio.NewReader(conn)
+	exchange := func(text string) (status int) {
+		_, err := io.WriteString(conn, text)
+		must(t, err)
+		resp, err := http.ReadResponse(responses, nil)
+		must(t, err)
+		must(t, resp.Body.Close())
+		return resp.StatusCode
+	}
 
-	isFull.Store(true)
-	s.send(http.MethodPut, complete, none, http.StatusInsufficientStorage)
-	isFull.Store(false)
-	s.send(http.MethodPut, complete, none, http.StatusCreated)
+	head := "PATCH " + location + " HTTP/1.1\r\nHost: " + addr + "\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n"
+	if status := exchange(head); status != http.StatusContinue {
+		t.Fatalf("the registry answers with %d before the body", status)
+	}
+	return func() { exchange("more") }
 }

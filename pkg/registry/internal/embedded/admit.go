@@ -4,10 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"io"
-	"math"
 	"net/http"
 	"path"
-	"path/filepath"
 	"strings"
 
 	"github.com/distribution/distribution/v3/registry/api/errcode"
@@ -23,17 +21,12 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
 		isUpload := isPush(r) && strings.HasPrefix(r.URL.Path, "/v2/"+repo+"/blobs/uploads/")
-		if e.cfg.Admit == nil || !isUpload {
+		if e.cfg.Admit == nil || !isUpload || r.ContentLength == 0 {
 			next.ServeHTTP(w, r)
 			return
 		}
 
 		id := path.Base(r.URL.Path)
-		if r.ContentLength == 0 {
-			e.admitCopy(next, w, r, repo, id)
-			return
-		}
-
 		body := &admittedBody{
 			ReadCloser: r.Body,
 			remaining:  r.ContentLength,
@@ -53,51 +46,15 @@ func (e *Registry) admit(next http.Handler) http.Handler {
 	})
 }
 
-// admitCopy serves a request to an upload that has no body. Docker completes its uploads with such requests, several at
-// a time. So the disk must have space for all copies that these requests are making.
-func (e *Registry) admitCopy(next http.Handler, w http.ResponseWriter, r *http.Request, repo, id string) {
-	if r.Method != http.MethodPut || isInProcess(r.Context()) {
-		next.ServeHTTP(w, r)
-		return
-	}
-
-	size := e.uploadSize(repo, id)
-	allCopies := e.copying.Add(size)
-	defer e.copying.Add(-size)
-
-	if size > 0 {
-		if err := e.cfg.Admit(r.Context(), allCopies, false /* own */); err != nil {
-			e.refuseUpload(w, r, repo, id, err)
-			return
-		}
-	}
-	next.ServeHTTP(w, r)
-}
-
-// uploadSize returns the number of bytes that an upload has so far.
-func (e *Registry) uploadSize(repo, id string) int64 {
-	if !uploadID.MatchString(id) {
-		return 0
-	}
-	return blobSizeOrZero(filepath.Join(e.collector.repositoryPath(repo), "_uploads", id))
-}
-
 // checkDiskForUpload returns an error if the disk has no space for that many more bytes of the upload id.
 func (e *Registry) checkDiskForUpload(ctx context.Context, repo, id string, bytes int64) error {
-	if isInProcess(ctx) {
-		return e.cfg.Admit(ctx, bytes, true /* own */)
-	}
-
-	// Admit may free space with Reclaim, which spares only the recorded pushes. So record this one first. The first
-	// request of an upload has no ID yet.
-	if uploadID.MatchString(id) {
+	// Admit may free space with Reclaim, which spares only the recorded pushes of clients from outside. So record
+	// this one first. The first request of an upload has no ID yet.
+	inProcess := isInProcess(ctx)
+	if !inProcess && uploadID.MatchString(id) {
 		e.collector.pushes.record(repo, id, true /* isWrite */)
 	}
-
-	// The whole upload is copied when it is completed. A client can announce any length, so prevent an overflow.
-	bytes = min(bytes, math.MaxInt64/4)
-	copyBytes := e.uploadSize(repo, id) + bytes
-	return e.cfg.Admit(ctx, bytes+copyBytes, false /* own */)
+	return e.cfg.Admit(ctx, bytes, inProcess)
 }
 
 // refuseUpload responds with status 507 and the reason, and lets Reclaim remove what the upload has written.

@@ -71,7 +71,8 @@ func (c *collector) collectBlobsOf(ctx context.Context, algorithm string, linked
 	return nil
 }
 
-// blobSizeOrZero returns the size of the blob or the upload in blobDir, or 0 if it can't be read.
+// blobSizeOrZero returns the size of the blob in blobDir. The size is only for the statistics, so an error is
+// ignored.
 func blobSizeOrZero(blobDir string) int64 {
 	fi, err := os.Stat(filepath.Join(blobDir, dataFile))
 	if err != nil {

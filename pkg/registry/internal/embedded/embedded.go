@@ -16,7 +16,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/distribution/distribution/v3/configuration"
@@ -93,8 +92,6 @@ type Registry struct {
 	gate *gate
 	// inProcess is the listener for clients in this process.
 	inProcess *memoryListener
-	// copying is the size of the uploads that admitCopy has admitted, and that are not stored yet.
-	copying atomic.Int64
 }
 
 // silenceLogrus disables the log of the distribution registry. The level spares it from formatting a line for each request.

@@ -23,3 +23,28 @@ func lockFile(path string) (unlock func(), err error) {
 	}
 	return func() { _ = f.Close() }, nil
 }
+
+// lockShared waits for a shared lock on an existing file. On a file system without locks, it succeeds without one.
+func lockShared(path string) (unlock func(), err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	for errors.Is(syscall.Flock(int(f.Fd()), syscall.LOCK_SH), syscall.EINTR) {
+		// A signal has interrupted the wait, so wait again.
+	}
+	return func() { _ = f.Close() }, nil
+}
+
+// tryLockExisting takes the exclusive lock on an existing file, if that is possible without waiting.
+func tryLockExisting(path string) (unlock func(), ok bool) {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return nil, false
+	}
+	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
+		_ = f.Close()
+		return nil, false
+	}
+	return func() { _ = f.Close() }, true
+}

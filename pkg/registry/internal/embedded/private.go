@@ -92,7 +92,7 @@ const usageOption = "usage"
 func wrapStorage(_ context.Context, d driver.StorageDriver, options map[string]any) (driver.StorageDriver, error) {
 	p, _ := options[middlewareName].(privateRepository)
 	u, _ := options[usageOption].(*usage)
-	d = ownUploadDriver{StorageDriver: d, usage: u}
+	d = uploadDriver{StorageDriver: d, usage: u}
 	d = linkingDriver{StorageDriver: d, usage: u}
 	return hidingDriver{StorageDriver: d, private: p}, nil
 }

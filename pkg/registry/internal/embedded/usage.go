@@ -294,7 +294,7 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 
 	errs := []error{u.renewRepository(repo)}
 	if uploadID.MatchString(id) {
-		// Renew the upload's file, because a blob from the agent keeps that file's time.
+		// Renew the upload's file, because the blob keeps that file's time when the upload is completed.
 		errs = append(errs, u.renew(filepath.Join(u.repositoryPath(repo), "_uploads", id, "data")))
 	}
 
