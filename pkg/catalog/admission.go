@@ -99,7 +99,7 @@ func (s *state) verifiersToPublish(publish *catalogv1.Publish) []string {
 		return nil
 	}
 
-	// A signature travels with the image that it signs. The publisher checks that, since it may have to read manifests.
+	// A signature travels with the image that it signs: see refuseEarlySignature.
 	if SignedDigest(ref.Tag) != "" {
 		return nil
 	}
@@ -211,6 +211,23 @@ func (m *Machine) refuseUnadmittedImage(ref Ref, digest string, missing []string
 	}
 	return refuse(ErrInvalid, "%s: the policy %s requires the verifier %s, which has not admitted %s yet: try again",
 		ref, m.policyFor(ref.Repository).GetName(), missing[0], digest)
+}
+
+// refuseEarlySignature refuses a new signature under a policy with verifiers, unless its proposer has seen that the signed
+// image is published. The state machine can't check that itself, since that may take the content of manifests. A member
+// that has not learned of the policy yet makes no such check.
+func (m *Machine) refuseEarlySignature(ref Ref, publish *catalogv1.Publish) *Refusal {
+	if SignedDigest(ref.Tag) == "" || publish.SubjectPublished || m.level < feature.Verifiers {
+		return nil
+	}
+
+	policy := m.policyFor(ref.Repository)
+	stored, _ := m.get(ref)
+	if len(policy.GetRequire()) == 0 || hasDigest(stored, publish.Target.Digest) {
+		return nil
+	}
+	return refuse(ErrInvalid, "%s: the policy %s requires a verifier, so the signed image must be published first: try again",
+		ref, policy.GetName())
 }
 
 // refuseUnadmittedRollout refuses a new rollout unless the verifiers have admitted all its images.

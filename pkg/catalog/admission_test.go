@@ -20,6 +20,8 @@ type verifying struct {
 	t     *testing.T
 	level uint32
 	now   time.Time
+	// seesSubjects is true if the member says that it has seen the subject of each signature.
+	seesSubjects bool
 }
 
 func newVerifying(t *testing.T) *verifying {
@@ -57,14 +59,15 @@ func (v *verifying) publish(want error, tag string, image int, origin string, se
 	v.t.Helper()
 	stored, _ := v.get(Ref{"app/web", tag})
 	v.require(want, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
-		Revision:   v.position.Revision + 1,
-		Expect:     stored.GetRevision(),
-		Repository: "app/web",
-		Tag:        tag,
-		Target:     numberedImage(image),
-		Origin:     origin,
-		Group:      "hq",
-		Settles:    settles,
+		Revision:         v.position.Revision + 1,
+		Expect:           stored.GetRevision(),
+		Repository:       "app/web",
+		SubjectPublished: v.seesSubjects,
+		Tag:              tag,
+		Target:           numberedImage(image),
+		Origin:           origin,
+		Group:            "hq",
+		Settles:          settles,
 	}}})
 }
 
@@ -109,9 +112,23 @@ func TestAdmission_ImagesFromBeforeTheRule(t *testing.T) {
 	v.promote(nil, "1", 1)
 
 	// The manifest of a signature does not become an image.
+	v.seesSubjects = true
 	v.publish(nil, signature, 3, "hq-a")
 	v.publish(ErrInvalid, PinRef("app/web", numberedImage(3).Digest).Tag, 3, "")
 	v.promote(ErrInvalid, "live", 3)
+}
+
+// A member whose catalog lacks the rule does not look for the subject of a signature.
+func TestAdmission_SignatureFromAMemberThatIsBehind(t *testing.T) {
+	v := newVerifying(t)
+	signature := SignatureTags(numberedImage(1).Digest)[0]
+	v.publish(nil, signature, 2, "hq-a")
+	v.setRule(nil, "signed")
+
+	v.publish(ErrUnchanged, signature, 2, "hq-a")
+	v.publish(ErrInvalid, signature, 3, "hq-a")
+	v.seesSubjects = true
+	v.publish(nil, signature, 3, "hq-a")
 }
 
 func TestAdmission_LoserOfAConflict(t *testing.T) {

@@ -157,6 +157,9 @@ func (m *Machine) checkPublishedImage(ref Ref, publish *catalogv1.Publish) *Refu
 	if err := m.checkPinTarget(ref, publish.Target.Digest); err != nil {
 		return err
 	}
+	if err := m.refuseEarlySignature(ref, publish); err != nil {
+		return err
+	}
 	return m.refuseUnadmittedImage(ref, publish.Target.Digest, m.verifiersToPublish(publish))
 }
 

@@ -436,6 +436,8 @@ func (s *signaturePublisher) publishOf(rec, existing *catalogv1.Record, destinat
 		Target:     from.GetTarget(),
 		Referrers:  from.GetReferrers(),
 		PushedAt:   cmp.Or(rec.GetPushedAt(), rec.GetPublishedAt(), timestamppb.Now()),
+
+		SubjectPublished: true, // The promotion has given the image to the destination.
 	}
 }
 

@@ -3804,9 +3804,12 @@ type Publish struct {
 	// pin says how long and where a digest is pinned. The tag must be that of a pin. It requires feature level 5.
 	Pin *Pin `protobuf:"bytes,40,opt,name=pin,proto3" json:"pin,omitempty"`
 	// urgent makes the record urgent for some days, even if it already has this target.
-	Urgent        bool `protobuf:"varint,50,opt,name=urgent,proto3" json:"urgent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Urgent bool `protobuf:"varint,50,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// subject_published is for the tag of a signature. It says that the proposer has seen that a record has or had the
+	// signed manifest. A policy that requires a verifier needs that. It is used from feature level 12 on.
+	SubjectPublished bool `protobuf:"varint,60,opt,name=subject_published,json=subjectPublished,proto3" json:"subject_published,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Publish) Reset() {
@@ -3940,6 +3943,13 @@ func (x *Publish) GetPin() *Pin {
 func (x *Publish) GetUrgent() bool {
 	if x != nil {
 		return x.Urgent
+	}
+	return false
+}
+
+func (x *Publish) GetSubjectPublished() bool {
+	if x != nil {
+		return x.SubjectPublished
 	}
 	return false
 }
@@ -11180,7 +11190,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bSetLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\"\x1d\n" +
 	"\x05Found\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x9f\x04\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xcc\x04\n" +
 	"\aPublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -11200,7 +11210,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"ordered_at\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x12\x1a\n" +
 	"\bchildren\x18\x1e \x03(\tR\bchildren\x12(\n" +
 	"\x03pin\x18( \x01(\v2\x16.fanout.catalog.v1.PinR\x03pin\x12\x16\n" +
-	"\x06urgent\x182 \x01(\bR\x06urgent\"n\n" +
+	"\x06urgent\x182 \x01(\bR\x06urgent\x12+\n" +
+	"\x11subject_published\x18< \x01(\bR\x10subjectPublished\"n\n" +
 	"\x03Pin\x120\n" +
 	"\x05until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\x1d\n" +

@@ -13,12 +13,18 @@ import (
 )
 
 // checkAdmitted returns an error unless the policy of its repository lets the image of a publish leave headquarters. It
-// does not wait for a verifier: see admission.Checker.Check.
+// does not wait for a verifier: see admission.Checker.Check. For a signature, it records its result in push.
 func (p *Publisher) checkAdmitted(ctx context.Context, push *catalogv1.Publish) error {
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}
 	digest := push.GetTarget().GetDigest()
 	if isSignature := catalog.SignedDigest(ref.Tag) != ""; isSignature {
-		return p.checkSubjectPublished(ref, digest)
+		// If this member's catalog is old and lacks the rule, the state machine refuses the unchecked publish.
+		if len(p.Desired.Catalog().PolicyFor(ref.Repository).GetRequire()) == 0 {
+			return nil
+		}
+		err := p.checkSubjectPublished(ref, digest)
+		push.SubjectPublished = err == nil
+		return err
 	}
 
 	return p.Admission.Check(ctx, admission.Request{

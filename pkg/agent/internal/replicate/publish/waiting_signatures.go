@@ -20,10 +20,6 @@ const maxWaitingSignatures = 1024
 // checkSubjectPublished returns an error if the tag of a signature, which has the given digest, must wait for its
 // subject.
 func (p *Publisher) checkSubjectPublished(ref catalog.Ref, digest string) error {
-	if len(p.Desired.Catalog().PolicyFor(ref.Repository).GetRequire()) == 0 {
-		return nil
-	}
-
 	// The tag is noted before the catalog is read, so that QueueSignaturesOf can't miss a record that arrives just now.
 	p.waitingSignatures.Add(ref, struct{}{})
 	if p.hasOrHad(ref.Repository, catalog.SignedDigest(ref.Tag)) {
