@@ -48,12 +48,16 @@ func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	return nil
 }
 
-// isRejectedCandidate reports whether an image is a candidate, and a later rollout has chosen another image.
+// isRejectedCandidate reports whether a person could choose an image for an undecided tag, and a later rollout has
+// chosen another image. Besides the candidates, a person can choose the record's base, which is from the backup.
 //
 // History.IsRestored does not cover all such images. A person may have promoted the candidate first, and then
 // found that its content is lost. That promotion has given the candidate a decision after the restore.
 func isRejectedCandidate(rec *catalogv1.Record, digest string) bool {
-	return hasCandidate(rec, digest) && !IsUndecided(rec) && LastRollout(rec).GetTarget().GetDigest() != digest
+	isBase := !rec.GetDeleted() && rec.GetTarget().GetDigest() == digest
+	wasUndecided := slices.ContainsFunc(rec.GetReleases(), IsCandidate)
+	wasOffered := hasCandidate(rec, digest) || isBase && wasUndecided
+	return wasOffered && !IsUndecided(rec) && LastRollout(rec).GetTarget().GetDigest() != digest
 }
 
 func hasCandidate(rec *catalogv1.Record, digest string) bool {

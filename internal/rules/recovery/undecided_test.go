@@ -27,5 +27,11 @@ func TestIsSuperseded_CandidateThatWasPromoted(t *testing.T) {
 		if got := history.IsSuperseded(rec, "lost"); got != c.want {
 			t.Errorf("%s: IsSuperseded = %t, want %t", c.name, got, c.want)
 		}
+
+		// The same holds for the image of the backup.
+		rec = &catalogv1.Record{Revision: 9, Target: candidates[0].Target, Releases: append(candidates[1:], c.later...)}
+		if got := history.IsSuperseded(rec, "lost"); got != c.want {
+			t.Errorf("%s: IsSuperseded = %t for the base, want %t", c.name, got, c.want)
+		}
 	}
 }
