@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -188,5 +189,24 @@ func TestVerifier_PromotionOfAnImageFromBeforeTheRule(t *testing.T) {
 		v.change(func() { v.isMissing = true })
 		hq.promote("prod/web:1", "live", bothGroups).waitEnded(catalog.RolloutSucceeded)
 		gd.waitServes("prod/web:live", earlier)
+	})
+}
+
+// The notification of a signature arrives late, when somebody has already deleted its tag. That signature would have
+// waited for its image, so it is not overdue.
+func TestVerifier_LateNotificationOfAWaitingSignature(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		_, sites := startVerifying(t, spec{name: "hq"})
+		hq := sites["hq"]
+		hq.requireVerifiers("app/** cascade ours")
+
+		refused := image(100, 1).Manifest.Digest
+		signature := catalog.Ref{Repository: "app/web", Tag: catalog.SignatureTags(refused)[0]}
+		sendNotification(t, hq.agent, registry.ActionPush, signature.Repository, signature.Tag, image(100, 1).Manifest.Digest)
+
+		time.Sleep(5 * time.Minute)
+		if report := hq.agent.refs.Unpublished(signature); report != nil {
+			t.Errorf("the signature is reported as %v", report)
+		}
 	})
 }

@@ -19,7 +19,7 @@ func (p *Publisher) checkAdmitted(ctx context.Context, push *catalogv1.Publish) 
 	digest := push.GetTarget().GetDigest()
 	if isSignature := catalog.SignedDigest(ref.Tag) != ""; isSignature {
 		// If this member's catalog is old and lacks the rule, the state machine refuses the unchecked publish.
-		if len(p.Desired.Catalog().PolicyFor(ref.Repository).GetRequire()) == 0 {
+		if !p.requiresVerifier(ref.Repository) {
 			return nil
 		}
 		err := p.checkSubjectPublished(ref, digest)
@@ -32,6 +32,10 @@ func (p *Publisher) checkAdmitted(ctx context.Context, push *catalogv1.Publish) 
 		Digest:    digest,
 		Verifiers: p.Desired.Catalog().VerifiersToPublish(push),
 	})
+}
+
+func (p *Publisher) requiresVerifier(repo string) bool {
+	return len(p.Desired.Catalog().PolicyFor(repo).GetRequire()) > 0
 }
 
 // checkPushAdmitted is checkAdmitted for an image that was pushed to this site's registry.

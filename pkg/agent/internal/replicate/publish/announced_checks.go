@@ -105,6 +105,10 @@ func (p *Publisher) isStillExpected(key queue.Key, change Announcement, digest s
 	if change.hasAppeared || change.isReflectedBy(digest) || !p.Desired.Publishes(ref) {
 		return false
 	}
+	// Such a signature would not be published either if the registry showed it.
+	if p.lacksSubject(ref) {
+		return false
+	}
 
 	_, rec := p.Desired.Record(ref)
 	if rec == nil {

@@ -31,6 +31,12 @@ func (p *Publisher) checkSubjectPublished(ref catalog.Ref, digest string) error 
 	return &causes.SubjectError{Ref: ref}
 }
 
+// lacksSubject reports whether a ref is the tag of a signature that must wait for its subject.
+func (p *Publisher) lacksSubject(ref catalog.Ref) bool {
+	subject := catalog.SignedDigest(ref.Tag)
+	return subject != "" && p.requiresVerifier(ref.Repository) && !p.hasOrHad(ref.Repository, subject)
+}
+
 // hasOrHad reports whether a record of a repository has or had a manifest.
 func (p *Publisher) hasOrHad(repo, digest string) bool {
 	// The record of a purge names its image even if that was never published.
