@@ -36,7 +36,7 @@ func (t *site) checkMove(name, digest string) {
 	switch {
 	case t.isSpare():
 	case digest == "" && registry.IsHoldTag(tag): // a hold ends, also after the subscription has
-	case !t.group.demands(repo) && !s.excused(demandChanges, t.group.wavers):
+	case !t.group.demands(repo) && !s.excused(demandChanges, t.group.wavers) && !t.appliesHeldDeletion(f, digest):
 		s.violated("least reach: %s has written %s, to which it does not subscribe", t.name, name)
 	case registry.IsHoldTag(tag) && s.isPlatform(repo, digest): // an agent that does not know the index holds what runs
 	case digest != "" && (img == nil || img.repo != repo):
@@ -53,6 +53,14 @@ func (t *site) checkMove(name, digest string) {
 		f.shown[t], f.lost[t], t.moved = append(f.shown[t], digest), false, time.Now()
 		delete(f.lapsed, t)
 	}
+}
+
+// appliesHeldDeletion reports whether a move is the deletion of a tag that headquarters has deleted, and that a freeze
+// has kept beyond the end of the group's subscription. The site still owes that deletion. s.mu is held.
+func (t *site) appliesHeldDeletion(f *ref, digest string) bool {
+	g := t.group
+	isOrderedDeletion := digest == "" && f != nil && f.last(g) == ""
+	return isOrderedDeletion && !g.settled.IsZero() && g.frozenSince(g.settled)
 }
 
 // checkMoveOf checks the move of a tag that the model knows. s.mu is held.
