@@ -196,9 +196,7 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 // since the restore. Such a rollout does not wait for the image, which may still be on its way back to
 // headquarters, or may be lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
-	// A rejected candidate also predates the restore: some groups had that image at the restore, and a person
-	// has chosen another image since.
-	predatesRestore := h.IsRestored(rec, digest) || isRejectedCandidate(rec, digest)
+	predatesRestore := h.IsRestored(rec, digest) || isRejectedChoice(rec, digest)
 	return predatesRestore && h.hasRolloutSinceRestore(rec)
 }
 

@@ -48,16 +48,26 @@ func LastRollout(rec *catalogv1.Record) *catalogv1.Release {
 	return nil
 }
 
-// isRejectedCandidate reports whether a person could choose an image for an undecided tag, and a later rollout has
-// chosen another image. Besides the candidates, a person can choose the record's base, which is from the backup.
+// isRejectedChoice reports whether a person could choose an image for an undecided tag, and a later rollout has chosen
+// another image.
 //
-// History.IsRestored does not cover all such images. A person may have promoted the candidate first, and then
-// found that its content is lost. That promotion has given the candidate a decision after the restore.
-func isRejectedCandidate(rec *catalogv1.Record, digest string) bool {
-	isBase := !rec.GetDeleted() && rec.GetTarget().GetDigest() == digest
-	wasUndecided := slices.ContainsFunc(rec.GetReleases(), IsCandidate)
-	wasOffered := hasCandidate(rec, digest) || isBase && wasUndecided
-	return wasOffered && !IsUndecided(rec) && LastRollout(rec).GetTarget().GetDigest() != digest
+// History.IsRestored does not cover all such images. A person may have promoted the image first, and then
+// found that its content is lost. That promotion has given the image a decision after the restore.
+func isRejectedChoice(rec *catalogv1.Record, digest string) bool {
+	return wasOffered(rec, digest) && !IsUndecided(rec) && LastRollout(rec).GetTarget().GetDigest() != digest
+}
+
+// wasOffered reports whether a record had an image when it got its candidates. The base and the releases before the
+// candidates are from the backup.
+func wasOffered(rec *catalogv1.Record, digest string) bool {
+	hasImage := !rec.GetDeleted() && rec.GetTarget().GetDigest() == digest
+	for _, release := range rec.GetReleases() {
+		hasImage = hasImage || release.GetTarget().GetDigest() == digest
+		if hasImage && IsCandidate(release) {
+			return true
+		}
+	}
+	return false
 }
 
 func hasCandidate(rec *catalogv1.Record, digest string) bool {

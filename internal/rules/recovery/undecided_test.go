@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"slices"
 	"testing"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -28,7 +29,11 @@ func TestIsSuperseded_CandidateThatWasPromoted(t *testing.T) {
 			t.Errorf("%s: IsSuperseded = %t, want %t", c.name, got, c.want)
 		}
 
-		// The same holds for the image of the backup.
+		// The same holds for the images of the backup: that of a rollout, and the base.
+		rec.Releases = slices.Concat([]*catalogv1.Release{release("saved", "lost")}, candidates[1:], c.later)
+		if got := history.IsSuperseded(rec, "lost"); got != c.want {
+			t.Errorf("%s: IsSuperseded = %t for an earlier rollout, want %t", c.name, got, c.want)
+		}
 		rec = &catalogv1.Record{Revision: 9, Target: candidates[0].Target, Releases: append(candidates[1:], c.later...)}
 		if got := history.IsSuperseded(rec, "lost"); got != c.want {
 			t.Errorf("%s: IsSuperseded = %t for the base, want %t", c.name, got, c.want)
