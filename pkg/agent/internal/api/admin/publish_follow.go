@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/observe/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
@@ -117,16 +118,9 @@ func (s *PublishHandlers) runSearchPatiently(
 func (s *PublishHandlers) followRecord(
 	ctx context.Context, req *adminv1.PublishRequest, rec *catalogv1.Record, send func(*adminv1.PublishResponse) error,
 ) error {
-	withoutSync := route.Call{} // If this member is the leader, it does not wait for a current catalog.
-	leader, err := s.Router.Leader(ctx, withoutSync)
-	if err != nil {
-		return err
-	}
-
-	ref := catalog.RefOf(rec)
 	follower := &publishFollower{
 		handlers:    s,
-		ref:         ref,
+		ref:         catalog.RefOf(rec),
 		rec:         rec,
 		wait:        req.GetWait(),
 		exactDigest: wantedDigest(req) != "",
@@ -135,30 +129,52 @@ func (s *PublishHandlers) followRecord(
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
 
-	// With Reported, the leader uses what the sites have reported, and does not ask them again. Both branches
-	// below watch the status until follower.update returns an error, which is errPublishDone after a success.
-	whereReq := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
+	for {
+		err := s.watchAtLeader(ctx, follower)
+		if !errors.Is(err, errLeadershipLost) {
+			return follower.result(err)
+		}
+		if !wait.Sleep(ctx, route.WatchInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// errLeadershipLost ends a watch at a member that no longer receives the reports of the sites.
+var errLeadershipLost = errors.New("this member is no longer the root")
+
+// watchAtLeader passes each status of a ref to follower.update, until that returns an error, which is errPublishDone
+// after a success. If this member is the leader, the watch also ends with errLeadershipLost.
+func (s *PublishHandlers) watchAtLeader(ctx context.Context, follower *publishFollower) error {
+	withoutSync := route.Call{} // If this member is the leader, it does not wait for a current catalog.
+	leader, err := s.Router.Leader(ctx, withoutSync)
+	if err != nil {
+		return err
+	}
+
+	// With Reported, the leader uses what the sites have reported, and does not ask them again.
+	ref := follower.ref
+	whereReq := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !follower.wait}
 	if leader != nil {
 		watchCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		from, err := leader.Where(watchCtx, whereReq)
-		return follower.result(route.Relay(from, err, follower.update))
+		return route.Relay(from, err, follower.update)
 	}
 
 	// Router.Leader has returned nil, so this member is the leader. It computes the status itself, again after
 	// each change.
-	err = s.Router.Repeat(ctx, true /* watch */, route.RefreshInterval, func() error {
+	return s.Router.Repeat(ctx, true /* watch */, route.RefreshInterval, func() error {
 		current, ok := s.Node.Catalog().Get(ref)
 		if !ok {
 			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
 		}
 		refStatus := s.Overview.WhereNow(ctx, whereReq, ref, current)
 		if !s.Node.Roster().IsRoot {
-			refStatus.NoRoot = s.Config.Site + " is no longer the root of headquarters"
+			return errLeadershipLost
 		}
 		return follower.update(refStatus)
 	})
-	return follower.result(err)
 }
 
 // publishFollower converts each new status of a ref into a progress message of a publish, and decides when the
