@@ -226,3 +226,20 @@ func testWhereSinceIsNotBeforeThePush(t *testing.T) {
 		}
 	}
 }
+
+// An agent that has no catalog yet does not call a site synced, since that site may lack what the groups between them have.
+func TestTree_ReaderWithoutCatalog(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		all := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		all["hq"].kill()
+		reader := all["gd"]
+		reader.destroy()
+		reader.start()
+
+		city := &treev1.GroupHealth{Group: "hq/gd/sz", Position: &catalogv1.Position{Epoch: "e1", Revision: 7}}
+		sites := []*treev1.SiteHealth{{Site: "sz", Group: "hq/gd/sz", State: "synced"}}
+		if got := reader.agent.overview.TreeGroup(city, sites, 0 /* head */).GetMembers()[0].GetState(); got != "behind" {
+			t.Errorf("the site is %s", got)
+		}
+	})
+}

@@ -186,10 +186,14 @@ func (o *Overview) TreeGroup(report *treev1.GroupHealth, sites []*treev1.SiteHea
 		group.LagSeconds = o.recordLag(report.GetGroup(), group.GetRevision()).Seconds()
 	}
 
+	// In another history, a site's revision stands for other changes. And an agent without a catalog, as before a
+	// restore, can't tell which changes a site lacks. So the site counts as behind.
+	lacksCatalog := o.Node.Catalog().Position().GetEpoch() == "" && report.GetPosition().GetEpoch() != ""
+	canCompare := !otherHistory && !lacksCatalog
+
 	for _, siteReport := range sites {
 		member := o.treeMember(siteReport, head)
-		if otherHistory && states.OfSite(member) == states.Synced {
-			// In another history, the site's revision stands for other changes, so the site counts as behind.
+		if !canCompare && states.OfSite(member) == states.Synced {
 			member.State = string(states.Behind)
 			member.Since = nil
 		}
