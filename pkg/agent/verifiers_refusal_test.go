@@ -54,6 +54,29 @@ func TestVerifier_DeletionAfterThePreviousImageIsBack(t *testing.T) {
 	})
 }
 
+// A person pushes the published image over a refused one, at a member that had delivered it. The notification of that
+// is lost. No delivery has overwritten the refused push, so there is no conflict.
+func TestVerifier_RefusedPushIsTakenBackSilently(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		_, sites := startVerifying(t, spec{name: "hq-a"}, spec{name: "hq-b", fake: true, harbor: true, webhooks: true})
+		first, second := sites["hq-a"], sites["hq-b"]
+		published := first.push("app/web:1", image(100, 1))
+		second.waitServes("app/web:1", published)
+		first.requireVerifiers("app/** cascade ours")
+
+		time.Sleep(2 * time.Minute)
+		second.push("app/web:1", image(100, 1))
+		time.Sleep(time.Minute)
+		second.faulty.SetTag("app/web", "1", published)
+
+		time.Sleep(20 * time.Minute)
+		for conflict := range second.agent.Node.Catalog().AllConflicts() {
+			t.Errorf("a conflict is listed: %v", conflict)
+		}
+		second.waitSiteState("hq-b", "synced")
+	})
+}
+
 func TestVerifier_NewReferrerBesideARefusedPush(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		_, sites := startVerifying(t, spec{name: "hq"})

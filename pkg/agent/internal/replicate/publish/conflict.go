@@ -36,6 +36,7 @@ func (p *Publisher) RecordConflict(
 func (p *Publisher) recordLosingPush(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string,
 ) error {
+	p.Logger.Info("a push has lost a conflict", "ref", ref.String(), "digest", loser.Digest, "reason", reason)
 	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, loser.Digest))
 
 	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, loser.Digest)

@@ -129,6 +129,11 @@ func (p *Publisher) findOverwritten(
 		return refs.Push{}, reconcile.Verdict{}
 	}
 
+	// This site has seen the push under the tag, and has delivered nothing since. So a client has taken it back.
+	if st.Displaced {
+		return refs.Push{}, reconcile.Verdict{}
+	}
+
 	// There must be a push during that delivery. It needs no recovery if the record has or had its image, or
 	// if the record itself comes from a push to this registry.
 	push := p.Refs.PushDuringDelivery(ref, st)

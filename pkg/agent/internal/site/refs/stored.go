@@ -297,6 +297,9 @@ func (t *Table) MarkDisplaced(ref catalog.Ref) error {
 		return err
 	}
 
+	// Somebody else has changed the tag, which ends the series of this site's puts.
+	t.edit(ref, func(e *entry) { e.ownPuts = nil })
+
 	st.Displaced = true
 	return t.put(ref, st.RefState)
 }
