@@ -120,8 +120,8 @@ var mutants = []mutant{
 	{
 		guarantee: "synced is true after a restore: count a site with another history",
 		file:      "pkg/agent/internal/observe/overview/tree.go",
-		old:       "if otherHistory && states.OfSite(member) == states.Synced {\n\t\t\t// In another history, the site's revision stands for other changes, so the site counts as behind.\n\t\t\tmember.State = string(states.Behind)",
-		broken:    "if otherHistory {\n\t\t\tmember.State = string(states.Synced)",
+		old:       "if !canCompare && states.OfSite(member) == states.Synced {\n\t\t\tmember.State = string(states.Behind)",
+		broken:    "if !canCompare {\n\t\t\tmember.State = string(states.Synced)",
 		sim:       "TestChecksAfterRestore", simSays: "it has not followed the restore",
 	},
 	{
