@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // rebuildScript changes the agent in the package of the directory $1, and keeps the version.
@@ -46,13 +47,23 @@ func (f *fleet) playBehind(lock *os.File, line string) {
 	f.t.Cleanup(func() { <-done })
 
 	waiter := regexp.MustCompile(fmt.Sprintf(`POSIX +ADVISORY +WRITE +%d .*\n\d+: ->`, os.Getpid()))
-	eventually(f.t, line+" waits for the lock", func() error {
+	isWaiting := func() bool {
 		locks, err := os.ReadFile("/proc/locks")
-		if err == nil && !waiter.Match(locks) {
-			err = fmt.Errorf("the locks are:\n%s", locks)
+		if err != nil {
+			f.t.Fatal(err)
 		}
-		return err
-	})
+		return waiter.Match(locks)
+	}
+
+	// Most tasks of the playbook come before the lock. Like any other playbook, it takes as long as the machine needs.
+	for !isWaiting() {
+		select {
+		case <-done:
+			f.t.Fatalf("%s has ended without waiting for the lock: %v\n%s", line, exit, out)
+		case <-time.After(200 * time.Millisecond):
+		}
+	}
+
 	_ = lock.Close()
 	<-done
 	if exit != nil {
