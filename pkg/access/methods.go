@@ -117,6 +117,7 @@ var Methods = map[string]Method{
 
 	adminService + "RegistryAuthority": {Agents: Members | Above, Verb: View},
 	adminService + "ProbeRegistry":     {Agents: Members},
+	adminService + "LastDelivered":     {Agents: Members},
 	adminService + "Credentials":       {Agents: Members | Above},
 
 	adminService + "ReportCluster": {Agents: Members, Verb: Operate},

@@ -70,6 +70,7 @@ func (a *Agent) newAdminServer(
 		Checks:       a.doctor,
 		Expiry:       a.expiry,
 		Sharing:      a.sharing,
+		Refs:         a.refs,
 		Clusters:     a.clusters,
 	}
 

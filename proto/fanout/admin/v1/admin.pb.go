@@ -202,6 +202,98 @@ func (x *RegistryUser) GetLayout() string {
 	return ""
 }
 
+// LastDeliveredRequest names a tag.
+type LastDeliveredRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ref has the form REPOSITORY:TAG.
+	Ref           string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LastDeliveredRequest) Reset() {
+	*x = LastDeliveredRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LastDeliveredRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LastDeliveredRequest) ProtoMessage() {}
+
+func (x *LastDeliveredRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LastDeliveredRequest.ProtoReflect.Descriptor instead.
+func (*LastDeliveredRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *LastDeliveredRequest) GetRef() string {
+	if x != nil {
+		return x.Ref
+	}
+	return ""
+}
+
+// LastDeliveredResponse says what the agent remembers of the tag, even if its registry has lost it.
+type LastDeliveredResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is empty if the agent knows of no image.
+	Digest        string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LastDeliveredResponse) Reset() {
+	*x = LastDeliveredResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LastDeliveredResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LastDeliveredResponse) ProtoMessage() {}
+
+func (x *LastDeliveredResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LastDeliveredResponse.ProtoReflect.Descriptor instead.
+func (*LastDeliveredResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *LastDeliveredResponse) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
 // UnusedRequest names expired records by their revisions.
 type UnusedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -218,7 +310,7 @@ type UnusedRequest struct {
 
 func (x *UnusedRequest) Reset() {
 	*x = UnusedRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -230,7 +322,7 @@ func (x *UnusedRequest) String() string {
 func (*UnusedRequest) ProtoMessage() {}
 
 func (x *UnusedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[3]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -243,7 +335,7 @@ func (x *UnusedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnusedRequest.ProtoReflect.Descriptor instead.
 func (*UnusedRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{3}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *UnusedRequest) GetEpoch() string {
@@ -278,7 +370,7 @@ type UnusedResponse struct {
 
 func (x *UnusedResponse) Reset() {
 	*x = UnusedResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -290,7 +382,7 @@ func (x *UnusedResponse) String() string {
 func (*UnusedResponse) ProtoMessage() {}
 
 func (x *UnusedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[4]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -303,7 +395,7 @@ func (x *UnusedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnusedResponse.ProtoReflect.Descriptor instead.
 func (*UnusedResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{4}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UnusedResponse) GetRuns() []uint64 {
@@ -336,7 +428,7 @@ type ReceiptsRequest struct {
 
 func (x *ReceiptsRequest) Reset() {
 	*x = ReceiptsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -348,7 +440,7 @@ func (x *ReceiptsRequest) String() string {
 func (*ReceiptsRequest) ProtoMessage() {}
 
 func (x *ReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[5]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -361,7 +453,7 @@ func (x *ReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{5}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReceiptsRequest) GetSite() string {
@@ -407,7 +499,7 @@ type ReceiptsResponse struct {
 
 func (x *ReceiptsResponse) Reset() {
 	*x = ReceiptsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +511,7 @@ func (x *ReceiptsResponse) String() string {
 func (*ReceiptsResponse) ProtoMessage() {}
 
 func (x *ReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[6]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +524,7 @@ func (x *ReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{6}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReceiptsResponse) GetReceipts() []*DeliveryReceipt {
@@ -487,7 +579,7 @@ type DeliveryReceipt struct {
 
 func (x *DeliveryReceipt) Reset() {
 	*x = DeliveryReceipt{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -499,7 +591,7 @@ func (x *DeliveryReceipt) String() string {
 func (*DeliveryReceipt) ProtoMessage() {}
 
 func (x *DeliveryReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[7]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -512,7 +604,7 @@ func (x *DeliveryReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryReceipt.ProtoReflect.Descriptor instead.
 func (*DeliveryReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{7}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeliveryReceipt) GetRef() string {
@@ -638,7 +730,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +742,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[8]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +755,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PublishRequest) GetRef() string {
@@ -784,7 +876,7 @@ type WaitGoal struct {
 
 func (x *WaitGoal) Reset() {
 	*x = WaitGoal{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +888,7 @@ func (x *WaitGoal) String() string {
 func (*WaitGoal) ProtoMessage() {}
 
 func (x *WaitGoal) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[9]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +901,7 @@ func (x *WaitGoal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitGoal.ProtoReflect.Descriptor instead.
 func (*WaitGoal) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WaitGoal) GetGroups() []string {
@@ -911,7 +1003,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1015,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1028,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PublishResponse) GetRef() string {
@@ -1123,7 +1215,7 @@ type TreeRequest struct {
 
 func (x *TreeRequest) Reset() {
 	*x = TreeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1227,7 @@ func (x *TreeRequest) String() string {
 func (*TreeRequest) ProtoMessage() {}
 
 func (x *TreeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1240,7 @@ func (x *TreeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeRequest.ProtoReflect.Descriptor instead.
 func (*TreeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TreeRequest) GetGroup() string {
@@ -1201,7 +1293,7 @@ type TreeResponse struct {
 
 func (x *TreeResponse) Reset() {
 	*x = TreeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1305,7 @@ func (x *TreeResponse) String() string {
 func (*TreeResponse) ProtoMessage() {}
 
 func (x *TreeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1318,7 @@ func (x *TreeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeResponse.ProtoReflect.Descriptor instead.
 func (*TreeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TreeResponse) GetAsOf() *timestamppb.Timestamp {
@@ -1376,7 +1468,7 @@ type TreeGroup struct {
 
 func (x *TreeGroup) Reset() {
 	*x = TreeGroup{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1480,7 @@ func (x *TreeGroup) String() string {
 func (*TreeGroup) ProtoMessage() {}
 
 func (x *TreeGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1493,7 @@ func (x *TreeGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeGroup.ProtoReflect.Descriptor instead.
 func (*TreeGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TreeGroup) GetGroup() string {
@@ -1659,7 +1751,7 @@ type MixedSetting struct {
 
 func (x *MixedSetting) Reset() {
 	*x = MixedSetting{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1763,7 @@ func (x *MixedSetting) String() string {
 func (*MixedSetting) ProtoMessage() {}
 
 func (x *MixedSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1776,7 @@ func (x *MixedSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MixedSetting.ProtoReflect.Descriptor instead.
 func (*MixedSetting) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MixedSetting) GetKind() string {
@@ -1730,7 +1822,7 @@ type MixedProject struct {
 
 func (x *MixedProject) Reset() {
 	*x = MixedProject{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1834,7 @@ func (x *MixedProject) String() string {
 func (*MixedProject) ProtoMessage() {}
 
 func (x *MixedProject) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1847,7 @@ func (x *MixedProject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MixedProject.ProtoReflect.Descriptor instead.
 func (*MixedProject) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MixedProject) GetProject() string {
@@ -1796,7 +1888,7 @@ type LostTags struct {
 
 func (x *LostTags) Reset() {
 	*x = LostTags{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1808,7 +1900,7 @@ func (x *LostTags) String() string {
 func (*LostTags) ProtoMessage() {}
 
 func (x *LostTags) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1821,7 +1913,7 @@ func (x *LostTags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostTags.ProtoReflect.Descriptor instead.
 func (*LostTags) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LostTags) GetSite() string {
@@ -1965,7 +2057,7 @@ type TreeMember struct {
 
 func (x *TreeMember) Reset() {
 	*x = TreeMember{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2069,7 @@ func (x *TreeMember) String() string {
 func (*TreeMember) ProtoMessage() {}
 
 func (x *TreeMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2082,7 @@ func (x *TreeMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TreeMember.ProtoReflect.Descriptor instead.
 func (*TreeMember) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TreeMember) GetSite() string {
@@ -2327,7 +2419,7 @@ type WhereRequest struct {
 
 func (x *WhereRequest) Reset() {
 	*x = WhereRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2431,7 @@ func (x *WhereRequest) String() string {
 func (*WhereRequest) ProtoMessage() {}
 
 func (x *WhereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2444,7 @@ func (x *WhereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereRequest.ProtoReflect.Descriptor instead.
 func (*WhereRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WhereRequest) GetRef() string {
@@ -2434,7 +2526,7 @@ type WhereResponse struct {
 
 func (x *WhereResponse) Reset() {
 	*x = WhereResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2538,7 @@ func (x *WhereResponse) String() string {
 func (*WhereResponse) ProtoMessage() {}
 
 func (x *WhereResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2551,7 @@ func (x *WhereResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhereResponse.ProtoReflect.Descriptor instead.
 func (*WhereResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *WhereResponse) GetRef() string {
@@ -2591,7 +2683,7 @@ type GroupRunning struct {
 
 func (x *GroupRunning) Reset() {
 	*x = GroupRunning{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +2695,7 @@ func (x *GroupRunning) String() string {
 func (*GroupRunning) ProtoMessage() {}
 
 func (x *GroupRunning) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +2708,7 @@ func (x *GroupRunning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupRunning.ProtoReflect.Descriptor instead.
 func (*GroupRunning) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GroupRunning) GetGroup() string {
@@ -2721,7 +2813,7 @@ type SiteRef struct {
 
 func (x *SiteRef) Reset() {
 	*x = SiteRef{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2825,7 @@ func (x *SiteRef) String() string {
 func (*SiteRef) ProtoMessage() {}
 
 func (x *SiteRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2838,7 @@ func (x *SiteRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRef.ProtoReflect.Descriptor instead.
 func (*SiteRef) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SiteRef) GetSite() string {
@@ -2947,7 +3039,7 @@ type PendingRequest struct {
 
 func (x *PendingRequest) Reset() {
 	*x = PendingRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3051,7 @@ func (x *PendingRequest) String() string {
 func (*PendingRequest) ProtoMessage() {}
 
 func (x *PendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3064,7 @@ func (x *PendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRequest.ProtoReflect.Descriptor instead.
 func (*PendingRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PendingRequest) GetSite() string {
@@ -3015,7 +3107,7 @@ type PendingResponse struct {
 
 func (x *PendingResponse) Reset() {
 	*x = PendingResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3027,7 +3119,7 @@ func (x *PendingResponse) String() string {
 func (*PendingResponse) ProtoMessage() {}
 
 func (x *PendingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3040,7 +3132,7 @@ func (x *PendingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingResponse.ProtoReflect.Descriptor instead.
 func (*PendingResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PendingResponse) GetSite() string {
@@ -3093,7 +3185,7 @@ type PendingAtSite struct {
 
 func (x *PendingAtSite) Reset() {
 	*x = PendingAtSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3197,7 @@ func (x *PendingAtSite) String() string {
 func (*PendingAtSite) ProtoMessage() {}
 
 func (x *PendingAtSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3210,7 @@ func (x *PendingAtSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingAtSite.ProtoReflect.Descriptor instead.
 func (*PendingAtSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PendingAtSite) GetRef() string {
@@ -3157,7 +3249,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3261,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3274,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WhyRequest) GetRef() string {
@@ -3250,7 +3342,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3262,7 +3354,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3275,7 +3367,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WhyResponse) GetRef() string {
@@ -3466,7 +3558,7 @@ type WhyHop struct {
 
 func (x *WhyHop) Reset() {
 	*x = WhyHop{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3478,7 +3570,7 @@ func (x *WhyHop) String() string {
 func (*WhyHop) ProtoMessage() {}
 
 func (x *WhyHop) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3491,7 +3583,7 @@ func (x *WhyHop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyHop.ProtoReflect.Descriptor instead.
 func (*WhyHop) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WhyHop) GetGroup() string {
@@ -3708,7 +3800,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3720,7 +3812,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3733,7 +3825,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Receipt) GetAt() *timestamppb.Timestamp {
@@ -3775,7 +3867,7 @@ type TopRequest struct {
 
 func (x *TopRequest) Reset() {
 	*x = TopRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3879,7 @@ func (x *TopRequest) String() string {
 func (*TopRequest) ProtoMessage() {}
 
 func (x *TopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +3892,7 @@ func (x *TopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopRequest.ProtoReflect.Descriptor instead.
 func (*TopRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TopRequest) GetHere() bool {
@@ -3827,7 +3919,7 @@ type TopResponse struct {
 
 func (x *TopResponse) Reset() {
 	*x = TopResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +3931,7 @@ func (x *TopResponse) String() string {
 func (*TopResponse) ProtoMessage() {}
 
 func (x *TopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +3944,7 @@ func (x *TopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopResponse.ProtoReflect.Descriptor instead.
 func (*TopResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TopResponse) GetAsOf() *timestamppb.Timestamp {
@@ -3920,7 +4012,7 @@ type Transfer struct {
 
 func (x *Transfer) Reset() {
 	*x = Transfer{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3932,7 +4024,7 @@ func (x *Transfer) String() string {
 func (*Transfer) ProtoMessage() {}
 
 func (x *Transfer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3945,7 +4037,7 @@ func (x *Transfer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
 func (*Transfer) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Transfer) GetGroup() string {
@@ -4062,7 +4154,7 @@ type Absent struct {
 
 func (x *Absent) Reset() {
 	*x = Absent{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4074,7 +4166,7 @@ func (x *Absent) String() string {
 func (*Absent) ProtoMessage() {}
 
 func (x *Absent) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4087,7 +4179,7 @@ func (x *Absent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absent.ProtoReflect.Descriptor instead.
 func (*Absent) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Absent) GetGroup() string {
@@ -4123,7 +4215,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4135,7 +4227,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4148,7 +4240,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4224,7 +4316,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4328,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4341,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DescribeResponse) GetKind() string {
@@ -4462,7 +4554,7 @@ type ImagesRequest struct {
 
 func (x *ImagesRequest) Reset() {
 	*x = ImagesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4474,7 +4566,7 @@ func (x *ImagesRequest) String() string {
 func (*ImagesRequest) ProtoMessage() {}
 
 func (x *ImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4487,7 +4579,7 @@ func (x *ImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImagesRequest.ProtoReflect.Descriptor instead.
 func (*ImagesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ImagesRequest) GetRepository() string {
@@ -4580,7 +4672,7 @@ type ImagesResponse struct {
 
 func (x *ImagesResponse) Reset() {
 	*x = ImagesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4592,7 +4684,7 @@ func (x *ImagesResponse) String() string {
 func (*ImagesResponse) ProtoMessage() {}
 
 func (x *ImagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4605,7 +4697,7 @@ func (x *ImagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImagesResponse.ProtoReflect.Descriptor instead.
 func (*ImagesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ImagesResponse) GetRef() string {
@@ -4771,7 +4863,7 @@ type EventsRequest struct {
 
 func (x *EventsRequest) Reset() {
 	*x = EventsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4783,7 +4875,7 @@ func (x *EventsRequest) String() string {
 func (*EventsRequest) ProtoMessage() {}
 
 func (x *EventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4796,7 +4888,7 @@ func (x *EventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsRequest.ProtoReflect.Descriptor instead.
 func (*EventsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EventsRequest) GetFollow() bool {
@@ -4857,7 +4949,7 @@ type EventsResponse struct {
 
 func (x *EventsResponse) Reset() {
 	*x = EventsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +4961,7 @@ func (x *EventsResponse) String() string {
 func (*EventsResponse) ProtoMessage() {}
 
 func (x *EventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +4974,7 @@ func (x *EventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsResponse.ProtoReflect.Descriptor instead.
 func (*EventsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *EventsResponse) GetTime() *timestamppb.Timestamp {
@@ -4991,7 +5083,7 @@ type EpisodesRequest struct {
 
 func (x *EpisodesRequest) Reset() {
 	*x = EpisodesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5003,7 +5095,7 @@ func (x *EpisodesRequest) String() string {
 func (*EpisodesRequest) ProtoMessage() {}
 
 func (x *EpisodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5016,7 +5108,7 @@ func (x *EpisodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpisodesRequest.ProtoReflect.Descriptor instead.
 func (*EpisodesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *EpisodesRequest) GetOf() string {
@@ -5067,7 +5159,7 @@ type EpisodesResponse struct {
 
 func (x *EpisodesResponse) Reset() {
 	*x = EpisodesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5171,7 @@ func (x *EpisodesResponse) String() string {
 func (*EpisodesResponse) ProtoMessage() {}
 
 func (x *EpisodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5184,7 @@ func (x *EpisodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpisodesResponse.ProtoReflect.Descriptor instead.
 func (*EpisodesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EpisodesResponse) GetEpisodes() []*v11.Episode {
@@ -5162,7 +5254,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5174,7 +5266,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5187,7 +5279,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MembersRequest) GetGroup() string {
@@ -5213,7 +5305,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5225,7 +5317,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5238,7 +5330,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MembersResponse) GetGroup() string {
@@ -5294,7 +5386,7 @@ type MemberInfo struct {
 
 func (x *MemberInfo) Reset() {
 	*x = MemberInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +5398,7 @@ func (x *MemberInfo) String() string {
 func (*MemberInfo) ProtoMessage() {}
 
 func (x *MemberInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +5411,7 @@ func (x *MemberInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberInfo.ProtoReflect.Descriptor instead.
 func (*MemberInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MemberInfo) GetSite() string {
@@ -5413,7 +5505,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5425,7 +5517,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5438,7 +5530,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *VersionRequest) GetMembers() bool {
@@ -5482,7 +5574,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5494,7 +5586,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5507,7 +5599,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VersionResponse) GetVersion() string {
@@ -5575,7 +5667,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5679,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5692,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 // AcceptClockResponse has the time that an agent uses from now on.
@@ -5618,7 +5710,7 @@ type AcceptClockResponse struct {
 
 func (x *AcceptClockResponse) Reset() {
 	*x = AcceptClockResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5630,7 +5722,7 @@ func (x *AcceptClockResponse) String() string {
 func (*AcceptClockResponse) ProtoMessage() {}
 
 func (x *AcceptClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5643,7 +5735,7 @@ func (x *AcceptClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockResponse.ProtoReflect.Descriptor instead.
 func (*AcceptClockResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AcceptClockResponse) GetSite() string {
@@ -5678,7 +5770,7 @@ type UnpublishRequest struct {
 
 func (x *UnpublishRequest) Reset() {
 	*x = UnpublishRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5782,7 @@ func (x *UnpublishRequest) String() string {
 func (*UnpublishRequest) ProtoMessage() {}
 
 func (x *UnpublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5795,7 @@ func (x *UnpublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpublishRequest.ProtoReflect.Descriptor instead.
 func (*UnpublishRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UnpublishRequest) GetRef() string {
@@ -5736,7 +5828,7 @@ type UnpublishResponse struct {
 
 func (x *UnpublishResponse) Reset() {
 	*x = UnpublishResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5748,7 +5840,7 @@ func (x *UnpublishResponse) String() string {
 func (*UnpublishResponse) ProtoMessage() {}
 
 func (x *UnpublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5761,7 +5853,7 @@ func (x *UnpublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpublishResponse.ProtoReflect.Descriptor instead.
 func (*UnpublishResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *UnpublishResponse) GetRef() string {
@@ -5826,7 +5918,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5838,7 +5930,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5851,7 +5943,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PurgeRequest) GetRef() string {
@@ -5892,7 +5984,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5904,7 +5996,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5917,7 +6009,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PurgeResponse) GetDeletion() *UnpublishResponse {
@@ -5973,7 +6065,7 @@ type UndoRequest struct {
 
 func (x *UndoRequest) Reset() {
 	*x = UndoRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5985,7 +6077,7 @@ func (x *UndoRequest) String() string {
 func (*UndoRequest) ProtoMessage() {}
 
 func (x *UndoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5998,7 +6090,7 @@ func (x *UndoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoRequest.ProtoReflect.Descriptor instead.
 func (*UndoRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UndoRequest) GetRef() string {
@@ -6021,7 +6113,7 @@ type AdmitRequest struct {
 
 func (x *AdmitRequest) Reset() {
 	*x = AdmitRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6033,7 +6125,7 @@ func (x *AdmitRequest) String() string {
 func (*AdmitRequest) ProtoMessage() {}
 
 func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6046,7 +6138,7 @@ func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
 func (*AdmitRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AdmitRequest) GetRef() string {
@@ -6072,7 +6164,7 @@ type AdmitResponse struct {
 
 func (x *AdmitResponse) Reset() {
 	*x = AdmitResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6084,7 +6176,7 @@ func (x *AdmitResponse) String() string {
 func (*AdmitResponse) ProtoMessage() {}
 
 func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6097,7 +6189,7 @@ func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
 func (*AdmitResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 // Verification names an image, and the verifiers that must admit it.
@@ -6115,7 +6207,7 @@ type Verification struct {
 
 func (x *Verification) Reset() {
 	*x = Verification{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6127,7 +6219,7 @@ func (x *Verification) String() string {
 func (*Verification) ProtoMessage() {}
 
 func (x *Verification) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6140,7 +6232,7 @@ func (x *Verification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verification.ProtoReflect.Descriptor instead.
 func (*Verification) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Verification) GetDigest() string {
@@ -6175,7 +6267,7 @@ type VerifierRefusal struct {
 
 func (x *VerifierRefusal) Reset() {
 	*x = VerifierRefusal{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6187,7 +6279,7 @@ func (x *VerifierRefusal) String() string {
 func (*VerifierRefusal) ProtoMessage() {}
 
 func (x *VerifierRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6200,7 +6292,7 @@ func (x *VerifierRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifierRefusal.ProtoReflect.Descriptor instead.
 func (*VerifierRefusal) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *VerifierRefusal) GetReason() string {
@@ -6229,7 +6321,7 @@ type UndoResponse struct {
 
 func (x *UndoResponse) Reset() {
 	*x = UndoResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6241,7 +6333,7 @@ func (x *UndoResponse) String() string {
 func (*UndoResponse) ProtoMessage() {}
 
 func (x *UndoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6254,7 +6346,7 @@ func (x *UndoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoResponse.ProtoReflect.Descriptor instead.
 func (*UndoResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *UndoResponse) GetRef() string {
@@ -6301,7 +6393,7 @@ type ConflictsRequest struct {
 
 func (x *ConflictsRequest) Reset() {
 	*x = ConflictsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6313,7 +6405,7 @@ func (x *ConflictsRequest) String() string {
 func (*ConflictsRequest) ProtoMessage() {}
 
 func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6326,7 +6418,7 @@ func (x *ConflictsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsRequest.ProtoReflect.Descriptor instead.
 func (*ConflictsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 // ConflictsResponse lists unresolved conflicts.
@@ -6342,7 +6434,7 @@ type ConflictsResponse struct {
 
 func (x *ConflictsResponse) Reset() {
 	*x = ConflictsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6354,7 +6446,7 @@ func (x *ConflictsResponse) String() string {
 func (*ConflictsResponse) ProtoMessage() {}
 
 func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6367,7 +6459,7 @@ func (x *ConflictsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictsResponse.ProtoReflect.Descriptor instead.
 func (*ConflictsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ConflictsResponse) GetConflicts() []*ConflictInfo {
@@ -6405,7 +6497,7 @@ type ConflictInfo struct {
 
 func (x *ConflictInfo) Reset() {
 	*x = ConflictInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6417,7 +6509,7 @@ func (x *ConflictInfo) String() string {
 func (*ConflictInfo) ProtoMessage() {}
 
 func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6430,7 +6522,7 @@ func (x *ConflictInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictInfo.ProtoReflect.Descriptor instead.
 func (*ConflictInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ConflictInfo) GetRef() string {
@@ -6500,7 +6592,7 @@ type ConflictSide struct {
 
 func (x *ConflictSide) Reset() {
 	*x = ConflictSide{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6512,7 +6604,7 @@ func (x *ConflictSide) String() string {
 func (*ConflictSide) ProtoMessage() {}
 
 func (x *ConflictSide) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6525,7 +6617,7 @@ func (x *ConflictSide) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictSide.ProtoReflect.Descriptor instead.
 func (*ConflictSide) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ConflictSide) GetDigest() string {
@@ -6590,7 +6682,7 @@ type SettleConflictRequest struct {
 
 func (x *SettleConflictRequest) Reset() {
 	*x = SettleConflictRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6602,7 +6694,7 @@ func (x *SettleConflictRequest) String() string {
 func (*SettleConflictRequest) ProtoMessage() {}
 
 func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6615,7 +6707,7 @@ func (x *SettleConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictRequest.ProtoReflect.Descriptor instead.
 func (*SettleConflictRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SettleConflictRequest) GetRef() string {
@@ -6651,7 +6743,7 @@ type SettleConflictResponse struct {
 
 func (x *SettleConflictResponse) Reset() {
 	*x = SettleConflictResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6663,7 +6755,7 @@ func (x *SettleConflictResponse) String() string {
 func (*SettleConflictResponse) ProtoMessage() {}
 
 func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6676,7 +6768,7 @@ func (x *SettleConflictResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflictResponse.ProtoReflect.Descriptor instead.
 func (*SettleConflictResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SettleConflictResponse) GetRef() string {
@@ -6732,7 +6824,7 @@ type DeletionsRequest struct {
 
 func (x *DeletionsRequest) Reset() {
 	*x = DeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6744,7 +6836,7 @@ func (x *DeletionsRequest) String() string {
 func (*DeletionsRequest) ProtoMessage() {}
 
 func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6757,7 +6849,7 @@ func (x *DeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsRequest.ProtoReflect.Descriptor instead.
 func (*DeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeletionsRequest) GetLimit() uint32 {
@@ -6799,7 +6891,7 @@ type DeletionsResponse struct {
 
 func (x *DeletionsResponse) Reset() {
 	*x = DeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6811,7 +6903,7 @@ func (x *DeletionsResponse) String() string {
 func (*DeletionsResponse) ProtoMessage() {}
 
 func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6824,7 +6916,7 @@ func (x *DeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionsResponse.ProtoReflect.Descriptor instead.
 func (*DeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeletionsResponse) GetDeletions() []*DeletionInfo {
@@ -6870,7 +6962,7 @@ type WaitingSubscription struct {
 
 func (x *WaitingSubscription) Reset() {
 	*x = WaitingSubscription{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6882,7 +6974,7 @@ func (x *WaitingSubscription) String() string {
 func (*WaitingSubscription) ProtoMessage() {}
 
 func (x *WaitingSubscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6895,7 +6987,7 @@ func (x *WaitingSubscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingSubscription.ProtoReflect.Descriptor instead.
 func (*WaitingSubscription) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WaitingSubscription) GetGroup() string {
@@ -6942,7 +7034,7 @@ type DeletionInfo struct {
 
 func (x *DeletionInfo) Reset() {
 	*x = DeletionInfo{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6954,7 +7046,7 @@ func (x *DeletionInfo) String() string {
 func (*DeletionInfo) ProtoMessage() {}
 
 func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6967,7 +7059,7 @@ func (x *DeletionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionInfo.ProtoReflect.Descriptor instead.
 func (*DeletionInfo) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DeletionInfo) GetRef() string {
@@ -7031,7 +7123,7 @@ type AllowDeletionsRequest struct {
 
 func (x *AllowDeletionsRequest) Reset() {
 	*x = AllowDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +7135,7 @@ func (x *AllowDeletionsRequest) String() string {
 func (*AllowDeletionsRequest) ProtoMessage() {}
 
 func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +7148,7 @@ func (x *AllowDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AllowDeletionsRequest) GetRefs() []string {
@@ -7103,7 +7195,7 @@ type AllowDeletionsResponse struct {
 
 func (x *AllowDeletionsResponse) Reset() {
 	*x = AllowDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7115,7 +7207,7 @@ func (x *AllowDeletionsResponse) String() string {
 func (*AllowDeletionsResponse) ProtoMessage() {}
 
 func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7128,7 +7220,7 @@ func (x *AllowDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*AllowDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AllowDeletionsResponse) GetSettled() uint32 {
@@ -7165,7 +7257,7 @@ type RestoreDeletionsRequest struct {
 
 func (x *RestoreDeletionsRequest) Reset() {
 	*x = RestoreDeletionsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7177,7 +7269,7 @@ func (x *RestoreDeletionsRequest) String() string {
 func (*RestoreDeletionsRequest) ProtoMessage() {}
 
 func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7190,7 +7282,7 @@ func (x *RestoreDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RestoreDeletionsRequest) GetRefs() []string {
@@ -7218,7 +7310,7 @@ type RestoreDeletionsResponse struct {
 
 func (x *RestoreDeletionsResponse) Reset() {
 	*x = RestoreDeletionsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7230,7 +7322,7 @@ func (x *RestoreDeletionsResponse) String() string {
 func (*RestoreDeletionsResponse) ProtoMessage() {}
 
 func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7243,7 +7335,7 @@ func (x *RestoreDeletionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreDeletionsResponse.ProtoReflect.Descriptor instead.
 func (*RestoreDeletionsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RestoreDeletionsResponse) GetSettled() uint32 {
@@ -7271,7 +7363,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7283,7 +7375,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7296,7 +7388,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AddMemberRequest) GetSite() string {
@@ -7342,7 +7434,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7354,7 +7446,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7367,7 +7459,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AddMemberResponse) GetMember() *MemberInfo {
@@ -7402,7 +7494,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7414,7 +7506,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7427,7 +7519,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RemoveMemberRequest) GetSite() string {
@@ -7448,7 +7540,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7460,7 +7552,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7473,7 +7565,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RemoveMemberResponse) GetWarnings() []string {
@@ -7496,7 +7588,7 @@ type ForgetGroupRequest struct {
 
 func (x *ForgetGroupRequest) Reset() {
 	*x = ForgetGroupRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7508,7 +7600,7 @@ func (x *ForgetGroupRequest) String() string {
 func (*ForgetGroupRequest) ProtoMessage() {}
 
 func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7521,7 +7613,7 @@ func (x *ForgetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupRequest.ProtoReflect.Descriptor instead.
 func (*ForgetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ForgetGroupRequest) GetGroup() string {
@@ -7555,7 +7647,7 @@ type ForgetGroupResponse struct {
 
 func (x *ForgetGroupResponse) Reset() {
 	*x = ForgetGroupResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7567,7 +7659,7 @@ func (x *ForgetGroupResponse) String() string {
 func (*ForgetGroupResponse) ProtoMessage() {}
 
 func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7580,7 +7672,7 @@ func (x *ForgetGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroupResponse.ProtoReflect.Descriptor instead.
 func (*ForgetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ForgetGroupResponse) GetGroups() []string {
@@ -7622,7 +7714,7 @@ type LeadRequest struct {
 
 func (x *LeadRequest) Reset() {
 	*x = LeadRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7634,7 +7726,7 @@ func (x *LeadRequest) String() string {
 func (*LeadRequest) ProtoMessage() {}
 
 func (x *LeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7647,7 +7739,7 @@ func (x *LeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadRequest.ProtoReflect.Descriptor instead.
 func (*LeadRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *LeadRequest) GetSite() string {
@@ -7668,7 +7760,7 @@ type LeadResponse struct {
 
 func (x *LeadResponse) Reset() {
 	*x = LeadResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7680,7 +7772,7 @@ func (x *LeadResponse) String() string {
 func (*LeadResponse) ProtoMessage() {}
 
 func (x *LeadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7693,7 +7785,7 @@ func (x *LeadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeadResponse.ProtoReflect.Descriptor instead.
 func (*LeadResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *LeadResponse) GetSite() string {
@@ -7712,7 +7804,7 @@ type SaveCatalogRequest struct {
 
 func (x *SaveCatalogRequest) Reset() {
 	*x = SaveCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7724,7 +7816,7 @@ func (x *SaveCatalogRequest) String() string {
 func (*SaveCatalogRequest) ProtoMessage() {}
 
 func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7737,7 +7829,7 @@ func (x *SaveCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogRequest.ProtoReflect.Descriptor instead.
 func (*SaveCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 // SaveCatalogResponse is one part of the snapshot.
@@ -7751,7 +7843,7 @@ type SaveCatalogResponse struct {
 
 func (x *SaveCatalogResponse) Reset() {
 	*x = SaveCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7763,7 +7855,7 @@ func (x *SaveCatalogResponse) String() string {
 func (*SaveCatalogResponse) ProtoMessage() {}
 
 func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7776,7 +7868,7 @@ func (x *SaveCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveCatalogResponse.ProtoReflect.Descriptor instead.
 func (*SaveCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SaveCatalogResponse) GetData() []byte {
@@ -7797,7 +7889,7 @@ type RestoreCatalogRequest struct {
 
 func (x *RestoreCatalogRequest) Reset() {
 	*x = RestoreCatalogRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7809,7 +7901,7 @@ func (x *RestoreCatalogRequest) String() string {
 func (*RestoreCatalogRequest) ProtoMessage() {}
 
 func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7822,7 +7914,7 @@ func (x *RestoreCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogRequest.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RestoreCatalogRequest) GetData() []byte {
@@ -7851,7 +7943,7 @@ type RestoreCatalogResponse struct {
 
 func (x *RestoreCatalogResponse) Reset() {
 	*x = RestoreCatalogResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7863,7 +7955,7 @@ func (x *RestoreCatalogResponse) String() string {
 func (*RestoreCatalogResponse) ProtoMessage() {}
 
 func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7876,7 +7968,7 @@ func (x *RestoreCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalogResponse.ProtoReflect.Descriptor instead.
 func (*RestoreCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RestoreCatalogResponse) GetEpoch() string {
@@ -7927,7 +8019,7 @@ type AcceptEpochRequest struct {
 
 func (x *AcceptEpochRequest) Reset() {
 	*x = AcceptEpochRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7939,7 +8031,7 @@ func (x *AcceptEpochRequest) String() string {
 func (*AcceptEpochRequest) ProtoMessage() {}
 
 func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7952,7 +8044,7 @@ func (x *AcceptEpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochRequest.ProtoReflect.Descriptor instead.
 func (*AcceptEpochRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *AcceptEpochRequest) GetEpoch() string {
@@ -7987,7 +8079,7 @@ type AcceptEpochResponse struct {
 
 func (x *AcceptEpochResponse) Reset() {
 	*x = AcceptEpochResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7999,7 +8091,7 @@ func (x *AcceptEpochResponse) String() string {
 func (*AcceptEpochResponse) ProtoMessage() {}
 
 func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8012,7 +8104,7 @@ func (x *AcceptEpochResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpochResponse.ProtoReflect.Descriptor instead.
 func (*AcceptEpochResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AcceptEpochResponse) GetEpoch() string {
@@ -8056,7 +8148,7 @@ type ViewRequest struct {
 
 func (x *ViewRequest) Reset() {
 	*x = ViewRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8068,7 +8160,7 @@ func (x *ViewRequest) String() string {
 func (*ViewRequest) ProtoMessage() {}
 
 func (x *ViewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8081,7 +8173,7 @@ func (x *ViewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRequest.ProtoReflect.Descriptor instead.
 func (*ViewRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ViewRequest) GetSite() string {
@@ -8121,7 +8213,7 @@ type ViewResponse struct {
 
 func (x *ViewResponse) Reset() {
 	*x = ViewResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8133,7 +8225,7 @@ func (x *ViewResponse) String() string {
 func (*ViewResponse) ProtoMessage() {}
 
 func (x *ViewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8146,7 +8238,7 @@ func (x *ViewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewResponse.ProtoReflect.Descriptor instead.
 func (*ViewResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ViewResponse) GetSite() string {
@@ -8219,7 +8311,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8231,7 +8323,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8244,7 +8336,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *VerifyRequest) GetSite() string {
@@ -8311,7 +8403,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8323,7 +8415,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8336,7 +8428,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *VerifyResponse) GetSite() string {
@@ -8445,7 +8537,7 @@ type VerifyProgress struct {
 
 func (x *VerifyProgress) Reset() {
 	*x = VerifyProgress{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8457,7 +8549,7 @@ func (x *VerifyProgress) String() string {
 func (*VerifyProgress) ProtoMessage() {}
 
 func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8470,7 +8562,7 @@ func (x *VerifyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyProgress.ProtoReflect.Descriptor instead.
 func (*VerifyProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *VerifyProgress) GetRefs() uint64 {
@@ -8520,7 +8612,7 @@ type VerifiedRef struct {
 
 func (x *VerifiedRef) Reset() {
 	*x = VerifiedRef{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8532,7 +8624,7 @@ func (x *VerifiedRef) String() string {
 func (*VerifiedRef) ProtoMessage() {}
 
 func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8545,7 +8637,7 @@ func (x *VerifiedRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifiedRef.ProtoReflect.Descriptor instead.
 func (*VerifiedRef) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *VerifiedRef) GetRef() string {
@@ -8607,7 +8699,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8619,7 +8711,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8632,7 +8724,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Difference) GetRef() string {
@@ -8723,7 +8815,7 @@ type VerifyDone struct {
 
 func (x *VerifyDone) Reset() {
 	*x = VerifyDone{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8735,7 +8827,7 @@ func (x *VerifyDone) String() string {
 func (*VerifyDone) ProtoMessage() {}
 
 func (x *VerifyDone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8748,7 +8840,7 @@ func (x *VerifyDone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyDone.ProtoReflect.Descriptor instead.
 func (*VerifyDone) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *VerifyDone) GetState() string {
@@ -8848,7 +8940,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8860,7 +8952,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8873,7 +8965,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DoctorRequest) GetHere() bool {
@@ -8911,7 +9003,7 @@ type DoctorResponse struct {
 
 func (x *DoctorResponse) Reset() {
 	*x = DoctorResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8923,7 +9015,7 @@ func (x *DoctorResponse) String() string {
 func (*DoctorResponse) ProtoMessage() {}
 
 func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8936,7 +9028,7 @@ func (x *DoctorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorResponse.ProtoReflect.Descriptor instead.
 func (*DoctorResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DoctorResponse) GetSite() string {
@@ -8988,7 +9080,7 @@ type ExamineRequest struct {
 
 func (x *ExamineRequest) Reset() {
 	*x = ExamineRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9000,7 +9092,7 @@ func (x *ExamineRequest) String() string {
 func (*ExamineRequest) ProtoMessage() {}
 
 func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9013,7 +9105,7 @@ func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineRequest.ProtoReflect.Descriptor instead.
 func (*ExamineRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ExamineRequest) GetSite() string {
@@ -9041,7 +9133,7 @@ type ExamineResponse struct {
 
 func (x *ExamineResponse) Reset() {
 	*x = ExamineResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9053,7 +9145,7 @@ func (x *ExamineResponse) String() string {
 func (*ExamineResponse) ProtoMessage() {}
 
 func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9066,7 +9158,7 @@ func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExamineResponse.ProtoReflect.Descriptor instead.
 func (*ExamineResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ExamineResponse) GetSites() []*DoctorResponse {
@@ -9089,7 +9181,7 @@ type BugReportRequest struct {
 
 func (x *BugReportRequest) Reset() {
 	*x = BugReportRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9101,7 +9193,7 @@ func (x *BugReportRequest) String() string {
 func (*BugReportRequest) ProtoMessage() {}
 
 func (x *BugReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9114,7 +9206,7 @@ func (x *BugReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BugReportRequest.ProtoReflect.Descriptor instead.
 func (*BugReportRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BugReportRequest) GetSite() string {
@@ -9144,7 +9236,7 @@ type BugReportResponse struct {
 
 func (x *BugReportResponse) Reset() {
 	*x = BugReportResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9156,7 +9248,7 @@ func (x *BugReportResponse) String() string {
 func (*BugReportResponse) ProtoMessage() {}
 
 func (x *BugReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9169,7 +9261,7 @@ func (x *BugReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BugReportResponse.ProtoReflect.Descriptor instead.
 func (*BugReportResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BugReportResponse) GetSite() string {
@@ -9206,7 +9298,7 @@ type Essential struct {
 
 func (x *Essential) Reset() {
 	*x = Essential{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9218,7 +9310,7 @@ func (x *Essential) String() string {
 func (*Essential) ProtoMessage() {}
 
 func (x *Essential) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9231,7 +9323,7 @@ func (x *Essential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Essential.ProtoReflect.Descriptor instead.
 func (*Essential) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Essential) GetName() string {
@@ -9288,7 +9380,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9300,7 +9392,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9313,7 +9405,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Check) GetName() string {
@@ -9407,7 +9499,7 @@ type StartRolloutRequest struct {
 
 func (x *StartRolloutRequest) Reset() {
 	*x = StartRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9419,7 +9511,7 @@ func (x *StartRolloutRequest) String() string {
 func (*StartRolloutRequest) ProtoMessage() {}
 
 func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9432,7 +9524,7 @@ func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutRequest.ProtoReflect.Descriptor instead.
 func (*StartRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *StartRolloutRequest) GetRefs() []string {
@@ -9579,7 +9671,7 @@ type StartRolloutResponse struct {
 
 func (x *StartRolloutResponse) Reset() {
 	*x = StartRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9591,7 +9683,7 @@ func (x *StartRolloutResponse) String() string {
 func (*StartRolloutResponse) ProtoMessage() {}
 
 func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9604,7 +9696,7 @@ func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutResponse.ProtoReflect.Descriptor instead.
 func (*StartRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *StartRolloutResponse) GetRollout() *v11.Rollout {
@@ -9675,7 +9767,7 @@ type SupersededRollout struct {
 
 func (x *SupersededRollout) Reset() {
 	*x = SupersededRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9687,7 +9779,7 @@ func (x *SupersededRollout) String() string {
 func (*SupersededRollout) ProtoMessage() {}
 
 func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9700,7 +9792,7 @@ func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SupersededRollout.ProtoReflect.Descriptor instead.
 func (*SupersededRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SupersededRollout) GetId() string {
@@ -9759,7 +9851,7 @@ type ImageVersion struct {
 
 func (x *ImageVersion) Reset() {
 	*x = ImageVersion{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9771,7 +9863,7 @@ func (x *ImageVersion) String() string {
 func (*ImageVersion) ProtoMessage() {}
 
 func (x *ImageVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9784,7 +9876,7 @@ func (x *ImageVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageVersion.ProtoReflect.Descriptor instead.
 func (*ImageVersion) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ImageVersion) GetDigest() string {
@@ -9836,7 +9928,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9848,7 +9940,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9861,7 +9953,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Verdict) GetResult() string {
@@ -9895,7 +9987,7 @@ type VersionChange struct {
 
 func (x *VersionChange) Reset() {
 	*x = VersionChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9907,7 +9999,7 @@ func (x *VersionChange) String() string {
 func (*VersionChange) ProtoMessage() {}
 
 func (x *VersionChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9920,7 +10012,7 @@ func (x *VersionChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange.ProtoReflect.Descriptor instead.
 func (*VersionChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *VersionChange) GetRef() string {
@@ -9974,7 +10066,7 @@ type RolledBack struct {
 
 func (x *RolledBack) Reset() {
 	*x = RolledBack{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9986,7 +10078,7 @@ func (x *RolledBack) String() string {
 func (*RolledBack) ProtoMessage() {}
 
 func (x *RolledBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9999,7 +10091,7 @@ func (x *RolledBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBack.ProtoReflect.Descriptor instead.
 func (*RolledBack) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RolledBack) GetRef() string {
@@ -10083,7 +10175,7 @@ type PreflightSite struct {
 
 func (x *PreflightSite) Reset() {
 	*x = PreflightSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10095,7 +10187,7 @@ func (x *PreflightSite) String() string {
 func (*PreflightSite) ProtoMessage() {}
 
 func (x *PreflightSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10108,7 +10200,7 @@ func (x *PreflightSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightSite.ProtoReflect.Descriptor instead.
 func (*PreflightSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PreflightSite) GetSite() string {
@@ -10196,7 +10288,7 @@ type RegistryAuthorityRequest struct {
 
 func (x *RegistryAuthorityRequest) Reset() {
 	*x = RegistryAuthorityRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10208,7 +10300,7 @@ func (x *RegistryAuthorityRequest) String() string {
 func (*RegistryAuthorityRequest) ProtoMessage() {}
 
 func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10221,7 +10313,7 @@ func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RegistryAuthorityRequest) GetSite() string {
@@ -10259,7 +10351,7 @@ type RegistryAuthorityResponse struct {
 
 func (x *RegistryAuthorityResponse) Reset() {
 	*x = RegistryAuthorityResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10271,7 +10363,7 @@ func (x *RegistryAuthorityResponse) String() string {
 func (*RegistryAuthorityResponse) ProtoMessage() {}
 
 func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10284,7 +10376,7 @@ func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
@@ -10314,7 +10406,7 @@ type NodeLogins struct {
 
 func (x *NodeLogins) Reset() {
 	*x = NodeLogins{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10326,7 +10418,7 @@ func (x *NodeLogins) String() string {
 func (*NodeLogins) ProtoMessage() {}
 
 func (x *NodeLogins) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10339,7 +10431,7 @@ func (x *NodeLogins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLogins.ProtoReflect.Descriptor instead.
 func (*NodeLogins) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *NodeLogins) GetClosedProjects() []string {
@@ -10369,7 +10461,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10381,7 +10473,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10394,7 +10486,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -10432,7 +10524,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10444,7 +10536,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10457,7 +10549,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Need) GetRepository() string {
@@ -10517,7 +10609,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10529,7 +10621,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10542,7 +10634,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -10610,7 +10702,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10622,7 +10714,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10635,7 +10727,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -10711,7 +10803,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10723,7 +10815,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10736,7 +10828,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -10813,7 +10905,7 @@ type RolloutVersions struct {
 
 func (x *RolloutVersions) Reset() {
 	*x = RolloutVersions{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10825,7 +10917,7 @@ func (x *RolloutVersions) String() string {
 func (*RolloutVersions) ProtoMessage() {}
 
 func (x *RolloutVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10838,7 +10930,7 @@ func (x *RolloutVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutVersions.ProtoReflect.Descriptor instead.
 func (*RolloutVersions) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RolloutVersions) GetChanges() []*VersionChange {
@@ -10872,7 +10964,7 @@ type RegionalRollout struct {
 
 func (x *RegionalRollout) Reset() {
 	*x = RegionalRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10884,7 +10976,7 @@ func (x *RegionalRollout) String() string {
 func (*RegionalRollout) ProtoMessage() {}
 
 func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10897,7 +10989,7 @@ func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout.ProtoReflect.Descriptor instead.
 func (*RegionalRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *RegionalRollout) GetId() string {
@@ -10936,7 +11028,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10948,7 +11040,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10961,7 +11053,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -11005,7 +11097,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11017,7 +11109,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11030,7 +11122,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -11081,7 +11173,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11093,7 +11185,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11106,7 +11198,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -11132,7 +11224,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11144,7 +11236,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11157,7 +11249,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -11171,7 +11263,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11183,7 +11275,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11196,7 +11288,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -11223,7 +11315,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11235,7 +11327,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11248,7 +11340,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -11287,7 +11379,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11299,7 +11391,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11312,7 +11404,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -11345,7 +11437,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11357,7 +11449,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11370,7 +11462,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -11384,7 +11476,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11396,7 +11488,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11409,7 +11501,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -11435,7 +11527,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11447,7 +11539,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11460,7 +11552,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -11501,7 +11593,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11513,7 +11605,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11526,7 +11618,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -11566,7 +11658,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11578,7 +11670,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11591,7 +11683,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 // AccessResponse describes who may do what.
@@ -11610,7 +11702,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11622,7 +11714,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11635,7 +11727,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -11674,7 +11766,7 @@ type CallerDetails struct {
 
 func (x *CallerDetails) Reset() {
 	*x = CallerDetails{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11686,7 +11778,7 @@ func (x *CallerDetails) String() string {
 func (*CallerDetails) ProtoMessage() {}
 
 func (x *CallerDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11699,7 +11791,7 @@ func (x *CallerDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerDetails.ProtoReflect.Descriptor instead.
 func (*CallerDetails) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CallerDetails) GetTeams() []string {
@@ -11738,7 +11830,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11750,7 +11842,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11763,7 +11855,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -11801,7 +11893,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11813,7 +11905,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11826,7 +11918,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -11858,7 +11950,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11870,7 +11962,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11883,7 +11975,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -11924,7 +12016,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11936,7 +12028,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11949,7 +12041,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -12010,7 +12102,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12022,7 +12114,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12035,7 +12127,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -12128,7 +12220,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12140,7 +12232,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12153,7 +12245,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -12208,7 +12300,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12220,7 +12312,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12233,7 +12325,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -12281,7 +12373,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12293,7 +12385,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12306,7 +12398,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -12350,7 +12442,7 @@ type PullAccountsRequest struct {
 
 func (x *PullAccountsRequest) Reset() {
 	*x = PullAccountsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12362,7 +12454,7 @@ func (x *PullAccountsRequest) String() string {
 func (*PullAccountsRequest) ProtoMessage() {}
 
 func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12375,7 +12467,7 @@ func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsRequest.ProtoReflect.Descriptor instead.
 func (*PullAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *PullAccountsRequest) GetAccount() string {
@@ -12416,7 +12508,7 @@ type PullAccountsResponse struct {
 
 func (x *PullAccountsResponse) Reset() {
 	*x = PullAccountsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12428,7 +12520,7 @@ func (x *PullAccountsResponse) String() string {
 func (*PullAccountsResponse) ProtoMessage() {}
 
 func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12441,7 +12533,7 @@ func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsResponse.ProtoReflect.Descriptor instead.
 func (*PullAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *PullAccountsResponse) GetAccounts() []*v11.PullAccount {
@@ -12514,7 +12606,7 @@ type ChangePullAccountRequest struct {
 
 func (x *ChangePullAccountRequest) Reset() {
 	*x = ChangePullAccountRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12526,7 +12618,7 @@ func (x *ChangePullAccountRequest) String() string {
 func (*ChangePullAccountRequest) ProtoMessage() {}
 
 func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12539,7 +12631,7 @@ func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountRequest.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ChangePullAccountRequest) GetName() string {
@@ -12590,7 +12682,7 @@ type ChangePullAccountResponse struct {
 
 func (x *ChangePullAccountResponse) Reset() {
 	*x = ChangePullAccountResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12602,7 +12694,7 @@ func (x *ChangePullAccountResponse) String() string {
 func (*ChangePullAccountResponse) ProtoMessage() {}
 
 func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12615,7 +12707,7 @@ func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountResponse.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *ChangePullAccountResponse) GetAccount() *v11.PullAccount {
@@ -12645,7 +12737,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12657,7 +12749,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12670,7 +12762,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -12702,7 +12794,7 @@ type CredentialsRequest struct {
 
 func (x *CredentialsRequest) Reset() {
 	*x = CredentialsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12714,7 +12806,7 @@ func (x *CredentialsRequest) String() string {
 func (*CredentialsRequest) ProtoMessage() {}
 
 func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12727,7 +12819,7 @@ func (x *CredentialsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsRequest.ProtoReflect.Descriptor instead.
 func (*CredentialsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *CredentialsRequest) GetUser() string {
@@ -12775,7 +12867,7 @@ type CredentialsResponse struct {
 
 func (x *CredentialsResponse) Reset() {
 	*x = CredentialsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12787,7 +12879,7 @@ func (x *CredentialsResponse) String() string {
 func (*CredentialsResponse) ProtoMessage() {}
 
 func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12800,7 +12892,7 @@ func (x *CredentialsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *CredentialsResponse) GetPasswords() []*CredentialsResponse_Password {
@@ -12869,7 +12961,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12881,7 +12973,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12894,7 +12986,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -12934,7 +13026,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12946,7 +13038,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12959,7 +13051,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -12992,7 +13084,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13004,7 +13096,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13017,7 +13109,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -13107,7 +13199,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13119,7 +13211,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13132,7 +13224,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -13175,7 +13267,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13187,7 +13279,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13200,7 +13292,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -13225,7 +13317,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13237,7 +13329,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13250,7 +13342,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -13289,7 +13381,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13301,7 +13393,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13314,7 +13406,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -13347,7 +13439,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13359,7 +13451,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13372,7 +13464,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 // BudgetsRequest has no fields.
@@ -13384,7 +13476,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13396,7 +13488,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13409,7 +13501,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 // BudgetsResponse lists the budgets.
@@ -13423,7 +13515,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13435,7 +13527,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13448,7 +13540,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13491,7 +13583,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13503,7 +13595,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13516,7 +13608,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -13611,7 +13703,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13623,7 +13715,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13636,7 +13728,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -13681,7 +13773,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13693,7 +13785,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13706,7 +13798,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -13774,7 +13866,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13786,7 +13878,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13799,7 +13891,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -13863,7 +13955,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13875,7 +13967,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13888,7 +13980,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -13939,7 +14031,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13951,7 +14043,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13964,7 +14056,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -14003,7 +14095,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14015,7 +14107,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14028,7 +14120,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -14082,7 +14174,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14094,7 +14186,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14107,7 +14199,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -14121,7 +14213,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14133,7 +14225,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14146,7 +14238,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -14167,7 +14259,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14179,7 +14271,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14192,7 +14284,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -14213,7 +14305,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14225,7 +14317,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14238,7 +14330,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -14266,7 +14358,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14278,7 +14370,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14291,7 +14383,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -14337,7 +14429,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14349,7 +14441,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14362,7 +14454,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -14401,7 +14493,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14413,7 +14505,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14426,7 +14518,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -14463,7 +14555,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14475,7 +14567,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14488,7 +14580,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -14518,7 +14610,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14530,7 +14622,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14543,7 +14635,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -14576,7 +14668,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14588,7 +14680,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14601,7 +14693,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -14640,7 +14732,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14652,7 +14744,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14665,7 +14757,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -14733,7 +14825,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14745,7 +14837,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14758,7 +14850,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *Link) GetGroup() string {
@@ -14904,7 +14996,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14916,7 +15008,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14929,7 +15021,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -14999,7 +15091,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15011,7 +15103,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15024,7 +15116,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -15070,7 +15162,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15082,7 +15174,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15095,7 +15187,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -15128,7 +15220,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15140,7 +15232,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15153,7 +15245,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{181}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{183}
 }
 
 // CheckStandbyResponse is empty if nothing prevents the standby from becoming headquarters.
@@ -15169,7 +15261,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15181,7 +15273,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15194,7 +15286,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{182}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -15224,7 +15316,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15236,7 +15328,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15249,7 +15341,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{183}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -15279,7 +15371,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15291,7 +15383,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15304,7 +15396,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{184}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -15341,7 +15433,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15353,7 +15445,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15366,7 +15458,7 @@ func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange_Now.ProtoReflect.Descriptor instead.
 func (*VersionChange_Now) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109, 0}
 }
 
 func (x *VersionChange_Now) GetWaves() []string {
@@ -15419,7 +15511,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15431,7 +15523,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15444,7 +15536,7 @@ func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout_Ref.ProtoReflect.Descriptor instead.
 func (*RegionalRollout_Ref) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121, 0}
 }
 
 func (x *RegionalRollout_Ref) GetRef() string {
@@ -15483,7 +15575,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15495,7 +15587,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15508,7 +15600,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -15547,7 +15639,7 @@ type CredentialsResponse_Password struct {
 
 func (x *CredentialsResponse_Password) Reset() {
 	*x = CredentialsResponse_Password{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15559,7 +15651,7 @@ func (x *CredentialsResponse_Password) String() string {
 func (*CredentialsResponse_Password) ProtoMessage() {}
 
 func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15572,7 +15664,7 @@ func (x *CredentialsResponse_Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Password.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Password) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150, 0}
 }
 
 func (x *CredentialsResponse_Password) GetSite() string {
@@ -15609,7 +15701,7 @@ type CredentialsResponse_Reporter struct {
 
 func (x *CredentialsResponse_Reporter) Reset() {
 	*x = CredentialsResponse_Reporter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15621,7 +15713,7 @@ func (x *CredentialsResponse_Reporter) String() string {
 func (*CredentialsResponse_Reporter) ProtoMessage() {}
 
 func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15634,7 +15726,7 @@ func (x *CredentialsResponse_Reporter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialsResponse_Reporter.ProtoReflect.Descriptor instead.
 func (*CredentialsResponse_Reporter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148, 1}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150, 1}
 }
 
 func (x *CredentialsResponse_Reporter) GetGroup() string {
@@ -15665,7 +15757,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fRegistryUser\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x16\n" +
 	"\x06shared\x18\x02 \x01(\tR\x06shared\x12\x16\n" +
-	"\x06layout\x18\x03 \x01(\tR\x06layout\"M\n" +
+	"\x06layout\x18\x03 \x01(\tR\x06layout\"(\n" +
+	"\x14LastDeliveredRequest\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\"/\n" +
+	"\x15LastDeliveredResponse\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\"M\n" +
 	"\rUnusedRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x12\n" +
 	"\x04runs\x18\x02 \x03(\x04R\x04runs\x12\x12\n" +
@@ -16894,7 +16990,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05fresh\x18\xa0\x01 \x01(\bR\x05fresh\"j\n" +
 	"\x15FinishRestoreResponse\x126\n" +
 	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\x12\x19\n" +
-	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xdc.\n" +
+	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xbc/\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -16966,6 +17062,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\bReceipts\x12 .fanout.admin.v1.ReceiptsRequest\x1a!.fanout.admin.v1.ReceiptsResponse\x12I\n" +
 	"\x06Unused\x12\x1e.fanout.admin.v1.UnusedRequest\x1a\x1f.fanout.admin.v1.UnusedResponse\x12^\n" +
 	"\rProbeRegistry\x12%.fanout.admin.v1.ProbeRegistryRequest\x1a&.fanout.admin.v1.ProbeRegistryResponse\x12^\n" +
+	"\rLastDelivered\x12%.fanout.admin.v1.LastDeliveredRequest\x1a&.fanout.admin.v1.LastDeliveredResponse\x12^\n" +
 	"\rReportCluster\x12%.fanout.admin.v1.ReportClusterRequest\x1a&.fanout.admin.v1.ReportClusterResponse\x12L\n" +
 	"\aRunning\x12\x1f.fanout.admin.v1.RunningRequest\x1a .fanout.admin.v1.RunningResponseB;Z9github.com/fanout-io/fanout/proto/fanout/admin/v1;adminv1b\x06proto3"
 
@@ -16981,641 +17078,645 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 198)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 200)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),         // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),        // 1: fanout.admin.v1.ProbeRegistryResponse
 	(*RegistryUser)(nil),                 // 2: fanout.admin.v1.RegistryUser
-	(*UnusedRequest)(nil),                // 3: fanout.admin.v1.UnusedRequest
-	(*UnusedResponse)(nil),               // 4: fanout.admin.v1.UnusedResponse
-	(*ReceiptsRequest)(nil),              // 5: fanout.admin.v1.ReceiptsRequest
-	(*ReceiptsResponse)(nil),             // 6: fanout.admin.v1.ReceiptsResponse
-	(*DeliveryReceipt)(nil),              // 7: fanout.admin.v1.DeliveryReceipt
-	(*PublishRequest)(nil),               // 8: fanout.admin.v1.PublishRequest
-	(*WaitGoal)(nil),                     // 9: fanout.admin.v1.WaitGoal
-	(*PublishResponse)(nil),              // 10: fanout.admin.v1.PublishResponse
-	(*TreeRequest)(nil),                  // 11: fanout.admin.v1.TreeRequest
-	(*TreeResponse)(nil),                 // 12: fanout.admin.v1.TreeResponse
-	(*TreeGroup)(nil),                    // 13: fanout.admin.v1.TreeGroup
-	(*MixedSetting)(nil),                 // 14: fanout.admin.v1.MixedSetting
-	(*MixedProject)(nil),                 // 15: fanout.admin.v1.MixedProject
-	(*LostTags)(nil),                     // 16: fanout.admin.v1.LostTags
-	(*TreeMember)(nil),                   // 17: fanout.admin.v1.TreeMember
-	(*WhereRequest)(nil),                 // 18: fanout.admin.v1.WhereRequest
-	(*WhereResponse)(nil),                // 19: fanout.admin.v1.WhereResponse
-	(*GroupRunning)(nil),                 // 20: fanout.admin.v1.GroupRunning
-	(*SiteRef)(nil),                      // 21: fanout.admin.v1.SiteRef
-	(*PendingRequest)(nil),               // 22: fanout.admin.v1.PendingRequest
-	(*PendingResponse)(nil),              // 23: fanout.admin.v1.PendingResponse
-	(*PendingAtSite)(nil),                // 24: fanout.admin.v1.PendingAtSite
-	(*WhyRequest)(nil),                   // 25: fanout.admin.v1.WhyRequest
-	(*WhyResponse)(nil),                  // 26: fanout.admin.v1.WhyResponse
-	(*WhyHop)(nil),                       // 27: fanout.admin.v1.WhyHop
-	(*Receipt)(nil),                      // 28: fanout.admin.v1.Receipt
-	(*TopRequest)(nil),                   // 29: fanout.admin.v1.TopRequest
-	(*TopResponse)(nil),                  // 30: fanout.admin.v1.TopResponse
-	(*Transfer)(nil),                     // 31: fanout.admin.v1.Transfer
-	(*Absent)(nil),                       // 32: fanout.admin.v1.Absent
-	(*DescribeRequest)(nil),              // 33: fanout.admin.v1.DescribeRequest
-	(*DescribeResponse)(nil),             // 34: fanout.admin.v1.DescribeResponse
-	(*ImagesRequest)(nil),                // 35: fanout.admin.v1.ImagesRequest
-	(*ImagesResponse)(nil),               // 36: fanout.admin.v1.ImagesResponse
-	(*EventsRequest)(nil),                // 37: fanout.admin.v1.EventsRequest
-	(*EventsResponse)(nil),               // 38: fanout.admin.v1.EventsResponse
-	(*EpisodesRequest)(nil),              // 39: fanout.admin.v1.EpisodesRequest
-	(*EpisodesResponse)(nil),             // 40: fanout.admin.v1.EpisodesResponse
-	(*MembersRequest)(nil),               // 41: fanout.admin.v1.MembersRequest
-	(*MembersResponse)(nil),              // 42: fanout.admin.v1.MembersResponse
-	(*MemberInfo)(nil),                   // 43: fanout.admin.v1.MemberInfo
-	(*VersionRequest)(nil),               // 44: fanout.admin.v1.VersionRequest
-	(*VersionResponse)(nil),              // 45: fanout.admin.v1.VersionResponse
-	(*AcceptClockRequest)(nil),           // 46: fanout.admin.v1.AcceptClockRequest
-	(*AcceptClockResponse)(nil),          // 47: fanout.admin.v1.AcceptClockResponse
-	(*UnpublishRequest)(nil),             // 48: fanout.admin.v1.UnpublishRequest
-	(*UnpublishResponse)(nil),            // 49: fanout.admin.v1.UnpublishResponse
-	(*PurgeRequest)(nil),                 // 50: fanout.admin.v1.PurgeRequest
-	(*PurgeResponse)(nil),                // 51: fanout.admin.v1.PurgeResponse
-	(*UndoRequest)(nil),                  // 52: fanout.admin.v1.UndoRequest
-	(*AdmitRequest)(nil),                 // 53: fanout.admin.v1.AdmitRequest
-	(*AdmitResponse)(nil),                // 54: fanout.admin.v1.AdmitResponse
-	(*Verification)(nil),                 // 55: fanout.admin.v1.Verification
-	(*VerifierRefusal)(nil),              // 56: fanout.admin.v1.VerifierRefusal
-	(*UndoResponse)(nil),                 // 57: fanout.admin.v1.UndoResponse
-	(*ConflictsRequest)(nil),             // 58: fanout.admin.v1.ConflictsRequest
-	(*ConflictsResponse)(nil),            // 59: fanout.admin.v1.ConflictsResponse
-	(*ConflictInfo)(nil),                 // 60: fanout.admin.v1.ConflictInfo
-	(*ConflictSide)(nil),                 // 61: fanout.admin.v1.ConflictSide
-	(*SettleConflictRequest)(nil),        // 62: fanout.admin.v1.SettleConflictRequest
-	(*SettleConflictResponse)(nil),       // 63: fanout.admin.v1.SettleConflictResponse
-	(*DeletionsRequest)(nil),             // 64: fanout.admin.v1.DeletionsRequest
-	(*DeletionsResponse)(nil),            // 65: fanout.admin.v1.DeletionsResponse
-	(*WaitingSubscription)(nil),          // 66: fanout.admin.v1.WaitingSubscription
-	(*DeletionInfo)(nil),                 // 67: fanout.admin.v1.DeletionInfo
-	(*AllowDeletionsRequest)(nil),        // 68: fanout.admin.v1.AllowDeletionsRequest
-	(*AllowDeletionsResponse)(nil),       // 69: fanout.admin.v1.AllowDeletionsResponse
-	(*RestoreDeletionsRequest)(nil),      // 70: fanout.admin.v1.RestoreDeletionsRequest
-	(*RestoreDeletionsResponse)(nil),     // 71: fanout.admin.v1.RestoreDeletionsResponse
-	(*AddMemberRequest)(nil),             // 72: fanout.admin.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),            // 73: fanout.admin.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),          // 74: fanout.admin.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),         // 75: fanout.admin.v1.RemoveMemberResponse
-	(*ForgetGroupRequest)(nil),           // 76: fanout.admin.v1.ForgetGroupRequest
-	(*ForgetGroupResponse)(nil),          // 77: fanout.admin.v1.ForgetGroupResponse
-	(*LeadRequest)(nil),                  // 78: fanout.admin.v1.LeadRequest
-	(*LeadResponse)(nil),                 // 79: fanout.admin.v1.LeadResponse
-	(*SaveCatalogRequest)(nil),           // 80: fanout.admin.v1.SaveCatalogRequest
-	(*SaveCatalogResponse)(nil),          // 81: fanout.admin.v1.SaveCatalogResponse
-	(*RestoreCatalogRequest)(nil),        // 82: fanout.admin.v1.RestoreCatalogRequest
-	(*RestoreCatalogResponse)(nil),       // 83: fanout.admin.v1.RestoreCatalogResponse
-	(*AcceptEpochRequest)(nil),           // 84: fanout.admin.v1.AcceptEpochRequest
-	(*AcceptEpochResponse)(nil),          // 85: fanout.admin.v1.AcceptEpochResponse
-	(*ViewRequest)(nil),                  // 86: fanout.admin.v1.ViewRequest
-	(*ViewResponse)(nil),                 // 87: fanout.admin.v1.ViewResponse
-	(*VerifyRequest)(nil),                // 88: fanout.admin.v1.VerifyRequest
-	(*VerifyResponse)(nil),               // 89: fanout.admin.v1.VerifyResponse
-	(*VerifyProgress)(nil),               // 90: fanout.admin.v1.VerifyProgress
-	(*VerifiedRef)(nil),                  // 91: fanout.admin.v1.VerifiedRef
-	(*Difference)(nil),                   // 92: fanout.admin.v1.Difference
-	(*VerifyDone)(nil),                   // 93: fanout.admin.v1.VerifyDone
-	(*DoctorRequest)(nil),                // 94: fanout.admin.v1.DoctorRequest
-	(*DoctorResponse)(nil),               // 95: fanout.admin.v1.DoctorResponse
-	(*ExamineRequest)(nil),               // 96: fanout.admin.v1.ExamineRequest
-	(*ExamineResponse)(nil),              // 97: fanout.admin.v1.ExamineResponse
-	(*BugReportRequest)(nil),             // 98: fanout.admin.v1.BugReportRequest
-	(*BugReportResponse)(nil),            // 99: fanout.admin.v1.BugReportResponse
-	(*Essential)(nil),                    // 100: fanout.admin.v1.Essential
-	(*Check)(nil),                        // 101: fanout.admin.v1.Check
-	(*StartRolloutRequest)(nil),          // 102: fanout.admin.v1.StartRolloutRequest
-	(*StartRolloutResponse)(nil),         // 103: fanout.admin.v1.StartRolloutResponse
-	(*SupersededRollout)(nil),            // 104: fanout.admin.v1.SupersededRollout
-	(*ImageVersion)(nil),                 // 105: fanout.admin.v1.ImageVersion
-	(*Verdict)(nil),                      // 106: fanout.admin.v1.Verdict
-	(*VersionChange)(nil),                // 107: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                   // 108: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),                // 109: fanout.admin.v1.PreflightSite
-	(*RegistryAuthorityRequest)(nil),     // 110: fanout.admin.v1.RegistryAuthorityRequest
-	(*RegistryAuthorityResponse)(nil),    // 111: fanout.admin.v1.RegistryAuthorityResponse
-	(*NodeLogins)(nil),                   // 112: fanout.admin.v1.NodeLogins
-	(*ReadyRequest)(nil),                 // 113: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                         // 114: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),                // 115: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),              // 116: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),             // 117: fanout.admin.v1.RolloutsResponse
-	(*RolloutVersions)(nil),              // 118: fanout.admin.v1.RolloutVersions
-	(*RegionalRollout)(nil),              // 119: fanout.admin.v1.RegionalRollout
-	(*RolloutSite)(nil),                  // 120: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),          // 121: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),         // 122: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),              // 123: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),             // 124: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),           // 125: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),          // 126: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),                 // 127: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),                // 128: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),               // 129: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),              // 130: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),                // 131: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),               // 132: fanout.admin.v1.AccessResponse
-	(*CallerDetails)(nil),                // 133: fanout.admin.v1.CallerDetails
-	(*LoginRequired)(nil),                // 134: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),             // 135: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),            // 136: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),                 // 137: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),                // 138: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),             // 139: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),            // 140: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),                // 141: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),          // 142: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),         // 143: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),     // 144: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil),    // 145: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),               // 146: fanout.admin.v1.RevokeResponse
-	(*CredentialsRequest)(nil),           // 147: fanout.admin.v1.CredentialsRequest
-	(*CredentialsResponse)(nil),          // 148: fanout.admin.v1.CredentialsResponse
-	(*TakeOverRequest)(nil),              // 149: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),             // 150: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),           // 151: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),          // 152: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),                // 153: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),               // 154: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),           // 155: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),          // 156: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),               // 157: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),              // 158: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),         // 159: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),                 // 160: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),        // 161: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),                // 162: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),         // 163: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),        // 164: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),                  // 165: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),          // 166: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),         // 167: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),       // 168: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),      // 169: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                   // 170: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),            // 171: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),           // 172: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),          // 173: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),         // 174: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),                 // 175: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),                // 176: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                         // 177: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                   // 178: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),                  // 179: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                   // 180: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),          // 181: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),         // 182: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),         // 183: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),        // 184: fanout.admin.v1.FinishRestoreResponse
-	nil,                                  // 185: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                                  // 186: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                                  // 187: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                                  // 188: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),            // 189: fanout.admin.v1.VersionChange.Now
-	nil,                                  // 190: fanout.admin.v1.RolloutsResponse.SharedEntry
-	nil,                                  // 191: fanout.admin.v1.RolloutsResponse.VersionsEntry
-	(*RegionalRollout_Ref)(nil),          // 192: fanout.admin.v1.RegionalRollout.Ref
-	nil,                                  // 193: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil),    // 194: fanout.admin.v1.SetFreezeResponse.Shorter
-	nil,                                  // 195: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	(*CredentialsResponse_Password)(nil), // 196: fanout.admin.v1.CredentialsResponse.Password
-	(*CredentialsResponse_Reporter)(nil), // 197: fanout.admin.v1.CredentialsResponse.Reporter
-	(*v1.Trouble)(nil),                   // 198: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),          // 199: google.protobuf.Duration
-	(*v11.Descriptor)(nil),               // 200: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),        // 201: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                    // 202: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),                // 203: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),            // 204: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                   // 205: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                      // 206: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),               // 207: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                    // 208: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),              // 209: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                    // 210: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),                  // 211: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),             // 212: fanout.tree.v1.AuthorityKeys
-	(*v1.RobotDifference)(nil),           // 213: fanout.tree.v1.RobotDifference
-	(*v11.Running)(nil),                  // 214: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),              // 215: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                    // 216: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                   // 217: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),                  // 218: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                   // 219: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),            // 220: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),                 // 221: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),                  // 222: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),            // 223: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),                  // 224: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),              // 225: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),               // 226: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                   // 227: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),          // 228: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),              // 229: fanout.catalog.v1.PullAccount
-	(*v11.PullSecret)(nil),               // 230: fanout.catalog.v1.PullSecret
-	(*v11.Person)(nil),                   // 231: fanout.catalog.v1.Person
-	(*v11.ReporterToken)(nil),            // 232: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),                // 233: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                   // 234: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),              // 235: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),             // 236: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),             // 237: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                    // 238: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),             // 239: fanout.tree.v1.RecoveryOrder
-	(*BoardRequest)(nil),                 // 240: fanout.admin.v1.BoardRequest
-	(*ReportClusterRequest)(nil),         // 241: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),               // 242: fanout.admin.v1.RunningRequest
-	(*BoardResponse)(nil),                // 243: fanout.admin.v1.BoardResponse
-	(*ReportClusterResponse)(nil),        // 244: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),              // 245: fanout.admin.v1.RunningResponse
+	(*LastDeliveredRequest)(nil),         // 3: fanout.admin.v1.LastDeliveredRequest
+	(*LastDeliveredResponse)(nil),        // 4: fanout.admin.v1.LastDeliveredResponse
+	(*UnusedRequest)(nil),                // 5: fanout.admin.v1.UnusedRequest
+	(*UnusedResponse)(nil),               // 6: fanout.admin.v1.UnusedResponse
+	(*ReceiptsRequest)(nil),              // 7: fanout.admin.v1.ReceiptsRequest
+	(*ReceiptsResponse)(nil),             // 8: fanout.admin.v1.ReceiptsResponse
+	(*DeliveryReceipt)(nil),              // 9: fanout.admin.v1.DeliveryReceipt
+	(*PublishRequest)(nil),               // 10: fanout.admin.v1.PublishRequest
+	(*WaitGoal)(nil),                     // 11: fanout.admin.v1.WaitGoal
+	(*PublishResponse)(nil),              // 12: fanout.admin.v1.PublishResponse
+	(*TreeRequest)(nil),                  // 13: fanout.admin.v1.TreeRequest
+	(*TreeResponse)(nil),                 // 14: fanout.admin.v1.TreeResponse
+	(*TreeGroup)(nil),                    // 15: fanout.admin.v1.TreeGroup
+	(*MixedSetting)(nil),                 // 16: fanout.admin.v1.MixedSetting
+	(*MixedProject)(nil),                 // 17: fanout.admin.v1.MixedProject
+	(*LostTags)(nil),                     // 18: fanout.admin.v1.LostTags
+	(*TreeMember)(nil),                   // 19: fanout.admin.v1.TreeMember
+	(*WhereRequest)(nil),                 // 20: fanout.admin.v1.WhereRequest
+	(*WhereResponse)(nil),                // 21: fanout.admin.v1.WhereResponse
+	(*GroupRunning)(nil),                 // 22: fanout.admin.v1.GroupRunning
+	(*SiteRef)(nil),                      // 23: fanout.admin.v1.SiteRef
+	(*PendingRequest)(nil),               // 24: fanout.admin.v1.PendingRequest
+	(*PendingResponse)(nil),              // 25: fanout.admin.v1.PendingResponse
+	(*PendingAtSite)(nil),                // 26: fanout.admin.v1.PendingAtSite
+	(*WhyRequest)(nil),                   // 27: fanout.admin.v1.WhyRequest
+	(*WhyResponse)(nil),                  // 28: fanout.admin.v1.WhyResponse
+	(*WhyHop)(nil),                       // 29: fanout.admin.v1.WhyHop
+	(*Receipt)(nil),                      // 30: fanout.admin.v1.Receipt
+	(*TopRequest)(nil),                   // 31: fanout.admin.v1.TopRequest
+	(*TopResponse)(nil),                  // 32: fanout.admin.v1.TopResponse
+	(*Transfer)(nil),                     // 33: fanout.admin.v1.Transfer
+	(*Absent)(nil),                       // 34: fanout.admin.v1.Absent
+	(*DescribeRequest)(nil),              // 35: fanout.admin.v1.DescribeRequest
+	(*DescribeResponse)(nil),             // 36: fanout.admin.v1.DescribeResponse
+	(*ImagesRequest)(nil),                // 37: fanout.admin.v1.ImagesRequest
+	(*ImagesResponse)(nil),               // 38: fanout.admin.v1.ImagesResponse
+	(*EventsRequest)(nil),                // 39: fanout.admin.v1.EventsRequest
+	(*EventsResponse)(nil),               // 40: fanout.admin.v1.EventsResponse
+	(*EpisodesRequest)(nil),              // 41: fanout.admin.v1.EpisodesRequest
+	(*EpisodesResponse)(nil),             // 42: fanout.admin.v1.EpisodesResponse
+	(*MembersRequest)(nil),               // 43: fanout.admin.v1.MembersRequest
+	(*MembersResponse)(nil),              // 44: fanout.admin.v1.MembersResponse
+	(*MemberInfo)(nil),                   // 45: fanout.admin.v1.MemberInfo
+	(*VersionRequest)(nil),               // 46: fanout.admin.v1.VersionRequest
+	(*VersionResponse)(nil),              // 47: fanout.admin.v1.VersionResponse
+	(*AcceptClockRequest)(nil),           // 48: fanout.admin.v1.AcceptClockRequest
+	(*AcceptClockResponse)(nil),          // 49: fanout.admin.v1.AcceptClockResponse
+	(*UnpublishRequest)(nil),             // 50: fanout.admin.v1.UnpublishRequest
+	(*UnpublishResponse)(nil),            // 51: fanout.admin.v1.UnpublishResponse
+	(*PurgeRequest)(nil),                 // 52: fanout.admin.v1.PurgeRequest
+	(*PurgeResponse)(nil),                // 53: fanout.admin.v1.PurgeResponse
+	(*UndoRequest)(nil),                  // 54: fanout.admin.v1.UndoRequest
+	(*AdmitRequest)(nil),                 // 55: fanout.admin.v1.AdmitRequest
+	(*AdmitResponse)(nil),                // 56: fanout.admin.v1.AdmitResponse
+	(*Verification)(nil),                 // 57: fanout.admin.v1.Verification
+	(*VerifierRefusal)(nil),              // 58: fanout.admin.v1.VerifierRefusal
+	(*UndoResponse)(nil),                 // 59: fanout.admin.v1.UndoResponse
+	(*ConflictsRequest)(nil),             // 60: fanout.admin.v1.ConflictsRequest
+	(*ConflictsResponse)(nil),            // 61: fanout.admin.v1.ConflictsResponse
+	(*ConflictInfo)(nil),                 // 62: fanout.admin.v1.ConflictInfo
+	(*ConflictSide)(nil),                 // 63: fanout.admin.v1.ConflictSide
+	(*SettleConflictRequest)(nil),        // 64: fanout.admin.v1.SettleConflictRequest
+	(*SettleConflictResponse)(nil),       // 65: fanout.admin.v1.SettleConflictResponse
+	(*DeletionsRequest)(nil),             // 66: fanout.admin.v1.DeletionsRequest
+	(*DeletionsResponse)(nil),            // 67: fanout.admin.v1.DeletionsResponse
+	(*WaitingSubscription)(nil),          // 68: fanout.admin.v1.WaitingSubscription
+	(*DeletionInfo)(nil),                 // 69: fanout.admin.v1.DeletionInfo
+	(*AllowDeletionsRequest)(nil),        // 70: fanout.admin.v1.AllowDeletionsRequest
+	(*AllowDeletionsResponse)(nil),       // 71: fanout.admin.v1.AllowDeletionsResponse
+	(*RestoreDeletionsRequest)(nil),      // 72: fanout.admin.v1.RestoreDeletionsRequest
+	(*RestoreDeletionsResponse)(nil),     // 73: fanout.admin.v1.RestoreDeletionsResponse
+	(*AddMemberRequest)(nil),             // 74: fanout.admin.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),            // 75: fanout.admin.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),          // 76: fanout.admin.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),         // 77: fanout.admin.v1.RemoveMemberResponse
+	(*ForgetGroupRequest)(nil),           // 78: fanout.admin.v1.ForgetGroupRequest
+	(*ForgetGroupResponse)(nil),          // 79: fanout.admin.v1.ForgetGroupResponse
+	(*LeadRequest)(nil),                  // 80: fanout.admin.v1.LeadRequest
+	(*LeadResponse)(nil),                 // 81: fanout.admin.v1.LeadResponse
+	(*SaveCatalogRequest)(nil),           // 82: fanout.admin.v1.SaveCatalogRequest
+	(*SaveCatalogResponse)(nil),          // 83: fanout.admin.v1.SaveCatalogResponse
+	(*RestoreCatalogRequest)(nil),        // 84: fanout.admin.v1.RestoreCatalogRequest
+	(*RestoreCatalogResponse)(nil),       // 85: fanout.admin.v1.RestoreCatalogResponse
+	(*AcceptEpochRequest)(nil),           // 86: fanout.admin.v1.AcceptEpochRequest
+	(*AcceptEpochResponse)(nil),          // 87: fanout.admin.v1.AcceptEpochResponse
+	(*ViewRequest)(nil),                  // 88: fanout.admin.v1.ViewRequest
+	(*ViewResponse)(nil),                 // 89: fanout.admin.v1.ViewResponse
+	(*VerifyRequest)(nil),                // 90: fanout.admin.v1.VerifyRequest
+	(*VerifyResponse)(nil),               // 91: fanout.admin.v1.VerifyResponse
+	(*VerifyProgress)(nil),               // 92: fanout.admin.v1.VerifyProgress
+	(*VerifiedRef)(nil),                  // 93: fanout.admin.v1.VerifiedRef
+	(*Difference)(nil),                   // 94: fanout.admin.v1.Difference
+	(*VerifyDone)(nil),                   // 95: fanout.admin.v1.VerifyDone
+	(*DoctorRequest)(nil),                // 96: fanout.admin.v1.DoctorRequest
+	(*DoctorResponse)(nil),               // 97: fanout.admin.v1.DoctorResponse
+	(*ExamineRequest)(nil),               // 98: fanout.admin.v1.ExamineRequest
+	(*ExamineResponse)(nil),              // 99: fanout.admin.v1.ExamineResponse
+	(*BugReportRequest)(nil),             // 100: fanout.admin.v1.BugReportRequest
+	(*BugReportResponse)(nil),            // 101: fanout.admin.v1.BugReportResponse
+	(*Essential)(nil),                    // 102: fanout.admin.v1.Essential
+	(*Check)(nil),                        // 103: fanout.admin.v1.Check
+	(*StartRolloutRequest)(nil),          // 104: fanout.admin.v1.StartRolloutRequest
+	(*StartRolloutResponse)(nil),         // 105: fanout.admin.v1.StartRolloutResponse
+	(*SupersededRollout)(nil),            // 106: fanout.admin.v1.SupersededRollout
+	(*ImageVersion)(nil),                 // 107: fanout.admin.v1.ImageVersion
+	(*Verdict)(nil),                      // 108: fanout.admin.v1.Verdict
+	(*VersionChange)(nil),                // 109: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                   // 110: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),                // 111: fanout.admin.v1.PreflightSite
+	(*RegistryAuthorityRequest)(nil),     // 112: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil),    // 113: fanout.admin.v1.RegistryAuthorityResponse
+	(*NodeLogins)(nil),                   // 114: fanout.admin.v1.NodeLogins
+	(*ReadyRequest)(nil),                 // 115: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                         // 116: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),                // 117: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),              // 118: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),             // 119: fanout.admin.v1.RolloutsResponse
+	(*RolloutVersions)(nil),              // 120: fanout.admin.v1.RolloutVersions
+	(*RegionalRollout)(nil),              // 121: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),                  // 122: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),          // 123: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),         // 124: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),              // 125: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),             // 126: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),           // 127: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),          // 128: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),                 // 129: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),                // 130: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),               // 131: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),              // 132: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),                // 133: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),               // 134: fanout.admin.v1.AccessResponse
+	(*CallerDetails)(nil),                // 135: fanout.admin.v1.CallerDetails
+	(*LoginRequired)(nil),                // 136: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),             // 137: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),            // 138: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),                 // 139: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),                // 140: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),             // 141: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),            // 142: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),                // 143: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),          // 144: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),         // 145: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),     // 146: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil),    // 147: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),               // 148: fanout.admin.v1.RevokeResponse
+	(*CredentialsRequest)(nil),           // 149: fanout.admin.v1.CredentialsRequest
+	(*CredentialsResponse)(nil),          // 150: fanout.admin.v1.CredentialsResponse
+	(*TakeOverRequest)(nil),              // 151: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),             // 152: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),           // 153: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),          // 154: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),                // 155: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),               // 156: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),           // 157: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),          // 158: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),               // 159: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),              // 160: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),         // 161: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),                 // 162: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),        // 163: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),                // 164: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),         // 165: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),        // 166: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),                  // 167: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),          // 168: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),         // 169: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),       // 170: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),      // 171: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                   // 172: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),            // 173: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),           // 174: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),          // 175: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),         // 176: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),                 // 177: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),                // 178: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                         // 179: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                   // 180: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),                  // 181: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                   // 182: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),          // 183: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),         // 184: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),         // 185: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),        // 186: fanout.admin.v1.FinishRestoreResponse
+	nil,                                  // 187: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                                  // 188: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                                  // 189: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                                  // 190: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),            // 191: fanout.admin.v1.VersionChange.Now
+	nil,                                  // 192: fanout.admin.v1.RolloutsResponse.SharedEntry
+	nil,                                  // 193: fanout.admin.v1.RolloutsResponse.VersionsEntry
+	(*RegionalRollout_Ref)(nil),          // 194: fanout.admin.v1.RegionalRollout.Ref
+	nil,                                  // 195: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil),    // 196: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                                  // 197: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*CredentialsResponse_Password)(nil), // 198: fanout.admin.v1.CredentialsResponse.Password
+	(*CredentialsResponse_Reporter)(nil), // 199: fanout.admin.v1.CredentialsResponse.Reporter
+	(*v1.Trouble)(nil),                   // 200: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),          // 201: google.protobuf.Duration
+	(*v11.Descriptor)(nil),               // 202: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),        // 203: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                    // 204: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),                // 205: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),            // 206: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                   // 207: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                      // 208: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),               // 209: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                    // 210: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),              // 211: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                    // 212: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),                  // 213: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),             // 214: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),           // 215: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),                  // 216: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),              // 217: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                    // 218: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                   // 219: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),                  // 220: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                   // 221: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),            // 222: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),                 // 223: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),                  // 224: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),            // 225: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),                  // 226: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),              // 227: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),               // 228: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                   // 229: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),          // 230: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),              // 231: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),               // 232: fanout.catalog.v1.PullSecret
+	(*v11.Person)(nil),                   // 233: fanout.catalog.v1.Person
+	(*v11.ReporterToken)(nil),            // 234: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),                // 235: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                   // 236: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),              // 237: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),             // 238: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),             // 239: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                    // 240: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),             // 241: fanout.tree.v1.RecoveryOrder
+	(*BoardRequest)(nil),                 // 242: fanout.admin.v1.BoardRequest
+	(*ReportClusterRequest)(nil),         // 243: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),               // 244: fanout.admin.v1.RunningRequest
+	(*BoardResponse)(nil),                // 245: fanout.admin.v1.BoardResponse
+	(*ReportClusterResponse)(nil),        // 246: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),              // 247: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
-	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	198, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	199, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
-	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
-	55,  // 6: fanout.admin.v1.PublishRequest.verify:type_name -> fanout.admin.v1.Verification
-	21,  // 7: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	200, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	200, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	201, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	201, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 12: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	202, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	203, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	204, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	201, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
-	17,  // 17: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	201, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	185, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	205, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	201, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	15,  // 22: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
-	16,  // 23: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
-	14,  // 24: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
-	198, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
-	201, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
-	201, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	201, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	206, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	206, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	201, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	201, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	198, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	201, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	207, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	208, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	209, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	201, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	210, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	211, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	198, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	212, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	213, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
-	201, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	21,  // 45: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	202, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	203, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	204, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	20,  // 49: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	214, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	186, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	201, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	201, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	198, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	201, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	211, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	201, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	24,  // 58: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	21,  // 59: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	198, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	201, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	27,  // 62: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	203, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	211, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	211, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	201, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	201, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	198, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	215, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	201, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	201, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	28,  // 72: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	211, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	201, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	201, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	31,  // 76: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	32,  // 77: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	201, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	201, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 80: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	216, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 82: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	23,  // 83: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	217, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	21,  // 85: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	60,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	218, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	219, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	38,  // 89: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	43,  // 90: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	31,  // 91: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	217, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	220, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	221, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	170, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	201, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	201, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	201, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	201, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	211, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	201, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	199, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	222, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	201, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	201, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	201, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	187, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	43,  // 108: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	201, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	201, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	201, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	201, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	201, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	49,  // 114: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	199, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
-	108, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	60,  // 117: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	61,  // 118: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	61,  // 119: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	201, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	61,  // 121: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	201, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	67,  // 123: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	66,  // 124: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	201, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	43,  // 126: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	43,  // 127: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	220, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	223, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	216, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	216, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	224, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	216, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	90,  // 134: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	91,  // 135: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	92,  // 136: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	93,  // 137: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	101, // 138: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	188, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	100, // 140: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	95,  // 141: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	225, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	218, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	109, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	107, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	108, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	104, // 147: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	201, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	105, // 149: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	189, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	106, // 151: fanout.admin.v1.VersionChange.verdict:type_name -> fanout.admin.v1.Verdict
-	201, // 152: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	101, // 153: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	112, // 154: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
-	114, // 155: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	101, // 156: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	218, // 157: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	201, // 158: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	120, // 159: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	190, // 160: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	119, // 161: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	191, // 162: fanout.admin.v1.RolloutsResponse.versions:type_name -> fanout.admin.v1.RolloutsResponse.VersionsEntry
-	107, // 163: fanout.admin.v1.RolloutVersions.changes:type_name -> fanout.admin.v1.VersionChange
-	192, // 164: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	193, // 165: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	21,  // 166: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	218, // 167: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	219, // 168: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	219, // 169: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	219, // 170: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	226, // 171: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	226, // 172: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	227, // 173: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	133, // 174: fanout.admin.v1.AccessResponse.caller_details:type_name -> fanout.admin.v1.CallerDetails
-	227, // 175: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	227, // 176: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	201, // 177: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	201, // 178: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	201, // 179: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	228, // 180: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	205, // 181: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	194, // 182: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	205, // 183: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	229, // 184: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	230, // 185: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
-	195, // 186: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
-	229, // 187: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	231, // 188: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
-	196, // 189: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
-	197, // 190: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
-	138, // 191: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
-	138, // 192: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
-	32,  // 193: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
-	32,  // 194: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
-	199, // 195: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	199, // 196: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	232, // 197: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	233, // 198: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	233, // 199: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	232, // 200: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	234, // 201: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	234, // 202: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	219, // 203: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	160, // 204: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	235, // 205: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	227, // 206: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	162, // 207: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	165, // 208: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	171, // 209: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	125, // 210: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	129, // 211: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	135, // 212: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	168, // 213: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	165, // 214: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	236, // 215: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	236, // 216: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	234, // 217: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	234, // 218: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	237, // 219: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	237, // 220: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	201, // 221: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	177, // 222: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	32,  // 223: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	178, // 224: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	178, // 225: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	179, // 226: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	180, // 227: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	201, // 228: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	237, // 229: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	238, // 230: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	201, // 231: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	201, // 232: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	239, // 233: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	223, // 234: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	201, // 235: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	105, // 236: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	118, // 237: fanout.admin.v1.RolloutsResponse.VersionsEntry.value:type_name -> fanout.admin.v1.RolloutVersions
-	201, // 238: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	201, // 239: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
-	232, // 240: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
-	8,   // 241: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 242: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	18,  // 243: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	240, // 244: fanout.admin.v1.AdminService.Board:input_type -> fanout.admin.v1.BoardRequest
-	22,  // 245: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	25,  // 246: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	29,  // 247: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	175, // 248: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	157, // 249: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	166, // 250: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	168, // 251: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	159, // 252: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	163, // 253: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	171, // 254: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	173, // 255: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	33,  // 256: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	35,  // 257: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	37,  // 258: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	39,  // 259: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	41,  // 260: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	44,  // 261: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	48,  // 262: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	50,  // 263: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	52,  // 264: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 265: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
-	58,  // 266: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	62,  // 267: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	64,  // 268: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	68,  // 269: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	70,  // 270: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	72,  // 271: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	74,  // 272: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	78,  // 273: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	76,  // 274: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	80,  // 275: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	82,  // 276: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	84,  // 277: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	183, // 278: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	181, // 279: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	46,  // 280: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	102, // 281: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	116, // 282: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	121, // 283: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	123, // 284: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	125, // 285: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	127, // 286: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	129, // 287: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	131, // 288: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	135, // 289: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	137, // 290: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	141, // 291: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	147, // 292: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
-	142, // 293: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	144, // 294: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	149, // 295: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	151, // 296: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	153, // 297: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	155, // 298: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	139, // 299: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	86,  // 300: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	88,  // 301: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	94,  // 302: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	96,  // 303: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	98,  // 304: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	113, // 305: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	110, // 306: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 307: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 308: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	9,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
+	200, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	201, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	11,  // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
+	57,  // 6: fanout.admin.v1.PublishRequest.verify:type_name -> fanout.admin.v1.Verification
+	23,  // 7: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
+	202, // 8: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	202, // 9: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	203, // 10: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	203, // 11: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	15,  // 12: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
+	204, // 13: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	205, // 14: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	206, // 15: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	203, // 16: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	19,  // 17: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
+	203, // 18: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	187, // 19: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	207, // 20: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	203, // 21: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	17,  // 22: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
+	18,  // 23: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
+	16,  // 24: fanout.admin.v1.TreeGroup.mixed_settings:type_name -> fanout.admin.v1.MixedSetting
+	200, // 25: fanout.admin.v1.TreeGroup.troubles:type_name -> fanout.tree.v1.Trouble
+	203, // 26: fanout.admin.v1.TreeGroup.may_be_offline_until:type_name -> google.protobuf.Timestamp
+	203, // 27: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	203, // 28: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	208, // 29: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	208, // 30: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	203, // 31: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	203, // 32: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	200, // 33: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	203, // 34: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	209, // 35: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	210, // 36: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	211, // 37: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	203, // 38: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	212, // 39: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	213, // 40: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	200, // 41: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	214, // 42: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	215, // 43: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	203, // 44: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 45: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	204, // 46: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	205, // 47: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	206, // 48: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	22,  // 49: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
+	216, // 50: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	188, // 51: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	203, // 52: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	203, // 53: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	200, // 54: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	203, // 55: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	213, // 56: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	203, // 57: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	26,  // 58: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	23,  // 59: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	200, // 60: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	203, // 61: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	29,  // 62: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	205, // 63: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	213, // 64: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	213, // 65: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	203, // 66: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	203, // 67: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	200, // 68: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	217, // 69: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	203, // 70: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	203, // 71: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	30,  // 72: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	213, // 73: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	203, // 74: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	203, // 75: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	33,  // 76: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	34,  // 77: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	203, // 78: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	203, // 79: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	15,  // 80: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	218, // 81: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 82: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	25,  // 83: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	219, // 84: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	23,  // 85: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	62,  // 86: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	220, // 87: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	221, // 88: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	40,  // 89: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	45,  // 90: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	33,  // 91: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	219, // 92: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	222, // 93: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	223, // 94: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	172, // 95: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	203, // 96: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	203, // 97: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	203, // 98: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	203, // 99: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	213, // 100: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	203, // 101: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	201, // 102: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	224, // 103: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	203, // 104: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	203, // 105: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	203, // 106: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	189, // 107: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	45,  // 108: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	203, // 109: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	203, // 110: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	203, // 111: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	203, // 112: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	203, // 113: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	51,  // 114: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	201, // 115: fanout.admin.v1.Verification.waited:type_name -> google.protobuf.Duration
+	110, // 116: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	62,  // 117: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	63,  // 118: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	63,  // 119: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	203, // 120: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	63,  // 121: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	203, // 122: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	69,  // 123: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	68,  // 124: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	203, // 125: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	45,  // 126: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	45,  // 127: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	222, // 128: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	225, // 129: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	218, // 130: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	218, // 131: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	226, // 132: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	218, // 133: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	92,  // 134: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	93,  // 135: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	94,  // 136: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	95,  // 137: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	103, // 138: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	190, // 139: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	102, // 140: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	97,  // 141: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	227, // 142: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	220, // 143: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	111, // 144: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	109, // 145: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	110, // 146: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	106, // 147: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	203, // 148: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	107, // 149: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	191, // 150: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	108, // 151: fanout.admin.v1.VersionChange.verdict:type_name -> fanout.admin.v1.Verdict
+	203, // 152: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	103, // 153: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	114, // 154: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
+	116, // 155: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	103, // 156: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	220, // 157: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	203, // 158: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	122, // 159: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	192, // 160: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	121, // 161: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	193, // 162: fanout.admin.v1.RolloutsResponse.versions:type_name -> fanout.admin.v1.RolloutsResponse.VersionsEntry
+	109, // 163: fanout.admin.v1.RolloutVersions.changes:type_name -> fanout.admin.v1.VersionChange
+	194, // 164: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	195, // 165: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	23,  // 166: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	220, // 167: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	221, // 168: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	221, // 169: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	221, // 170: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	228, // 171: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	228, // 172: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	229, // 173: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	135, // 174: fanout.admin.v1.AccessResponse.caller_details:type_name -> fanout.admin.v1.CallerDetails
+	229, // 175: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	229, // 176: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	203, // 177: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	203, // 178: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	203, // 179: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	230, // 180: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	207, // 181: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	196, // 182: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	207, // 183: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	231, // 184: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	232, // 185: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	197, // 186: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	231, // 187: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	233, // 188: fanout.admin.v1.CredentialsRequest.people:type_name -> fanout.catalog.v1.Person
+	198, // 189: fanout.admin.v1.CredentialsResponse.passwords:type_name -> fanout.admin.v1.CredentialsResponse.Password
+	199, // 190: fanout.admin.v1.CredentialsResponse.reporters:type_name -> fanout.admin.v1.CredentialsResponse.Reporter
+	140, // 191: fanout.admin.v1.CredentialsResponse.token_calls:type_name -> fanout.admin.v1.CallsResponse
+	140, // 192: fanout.admin.v1.CredentialsResponse.joins:type_name -> fanout.admin.v1.CallsResponse
+	34,  // 193: fanout.admin.v1.CredentialsResponse.absent:type_name -> fanout.admin.v1.Absent
+	34,  // 194: fanout.admin.v1.CredentialsResponse.unreadable:type_name -> fanout.admin.v1.Absent
+	201, // 195: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	201, // 196: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	234, // 197: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	235, // 198: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	235, // 199: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	234, // 200: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	236, // 201: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	236, // 202: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	221, // 203: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	162, // 204: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	237, // 205: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	229, // 206: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	164, // 207: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	167, // 208: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	173, // 209: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	127, // 210: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	131, // 211: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	137, // 212: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	170, // 213: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	167, // 214: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	238, // 215: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	238, // 216: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	236, // 217: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	236, // 218: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	239, // 219: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	239, // 220: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	203, // 221: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	179, // 222: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	34,  // 223: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	180, // 224: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	180, // 225: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	181, // 226: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	182, // 227: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	203, // 228: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	239, // 229: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	240, // 230: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	203, // 231: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	203, // 232: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	241, // 233: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	225, // 234: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	203, // 235: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	107, // 236: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	120, // 237: fanout.admin.v1.RolloutsResponse.VersionsEntry.value:type_name -> fanout.admin.v1.RolloutVersions
+	203, // 238: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	203, // 239: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	234, // 240: fanout.admin.v1.CredentialsResponse.Reporter.token:type_name -> fanout.catalog.v1.ReporterToken
+	10,  // 241: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	13,  // 242: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	20,  // 243: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	242, // 244: fanout.admin.v1.AdminService.Board:input_type -> fanout.admin.v1.BoardRequest
+	24,  // 245: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	27,  // 246: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	31,  // 247: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	177, // 248: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	159, // 249: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	168, // 250: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	170, // 251: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	161, // 252: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	165, // 253: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	173, // 254: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	175, // 255: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	35,  // 256: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	37,  // 257: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	39,  // 258: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	41,  // 259: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	43,  // 260: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	46,  // 261: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	50,  // 262: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	52,  // 263: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	54,  // 264: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	55,  // 265: fanout.admin.v1.AdminService.Admit:input_type -> fanout.admin.v1.AdmitRequest
+	60,  // 266: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	64,  // 267: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	66,  // 268: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	70,  // 269: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	72,  // 270: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	74,  // 271: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	76,  // 272: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	80,  // 273: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	78,  // 274: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	82,  // 275: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	84,  // 276: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	86,  // 277: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	185, // 278: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	183, // 279: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	48,  // 280: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	104, // 281: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	118, // 282: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	123, // 283: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	125, // 284: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	127, // 285: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	129, // 286: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	131, // 287: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	133, // 288: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	137, // 289: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	139, // 290: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	143, // 291: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	149, // 292: fanout.admin.v1.AdminService.Credentials:input_type -> fanout.admin.v1.CredentialsRequest
+	144, // 293: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	146, // 294: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	151, // 295: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	153, // 296: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	155, // 297: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	157, // 298: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	141, // 299: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	88,  // 300: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	90,  // 301: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	96,  // 302: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	98,  // 303: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	100, // 304: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	115, // 305: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	112, // 306: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	7,   // 307: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	5,   // 308: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
 	0,   // 309: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	241, // 310: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	242, // 311: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 312: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 313: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	19,  // 314: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	243, // 315: fanout.admin.v1.AdminService.Board:output_type -> fanout.admin.v1.BoardResponse
-	23,  // 316: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	26,  // 317: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	30,  // 318: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	176, // 319: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	158, // 320: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	167, // 321: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	169, // 322: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	161, // 323: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	164, // 324: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	172, // 325: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	174, // 326: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	34,  // 327: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	36,  // 328: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	38,  // 329: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	40,  // 330: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	42,  // 331: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	45,  // 332: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	49,  // 333: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	51,  // 334: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	57,  // 335: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 336: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
-	59,  // 337: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	63,  // 338: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	65,  // 339: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	69,  // 340: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	71,  // 341: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	73,  // 342: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	75,  // 343: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	79,  // 344: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	77,  // 345: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	81,  // 346: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	83,  // 347: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	85,  // 348: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	184, // 349: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	182, // 350: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	47,  // 351: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	103, // 352: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	117, // 353: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	122, // 354: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	124, // 355: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	126, // 356: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	128, // 357: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	130, // 358: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	132, // 359: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	136, // 360: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	138, // 361: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	146, // 362: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	148, // 363: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
-	143, // 364: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	145, // 365: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	150, // 366: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	152, // 367: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	154, // 368: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	156, // 369: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	140, // 370: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	87,  // 371: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	89,  // 372: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	95,  // 373: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	97,  // 374: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	99,  // 375: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	115, // 376: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	111, // 377: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 378: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 379: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 380: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	244, // 381: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	245, // 382: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	312, // [312:383] is the sub-list for method output_type
-	241, // [241:312] is the sub-list for method input_type
+	3,   // 310: fanout.admin.v1.AdminService.LastDelivered:input_type -> fanout.admin.v1.LastDeliveredRequest
+	243, // 311: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	244, // 312: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	12,  // 313: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	14,  // 314: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	21,  // 315: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	245, // 316: fanout.admin.v1.AdminService.Board:output_type -> fanout.admin.v1.BoardResponse
+	25,  // 317: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	28,  // 318: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	32,  // 319: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	178, // 320: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	160, // 321: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	169, // 322: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	171, // 323: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	163, // 324: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	166, // 325: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	174, // 326: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	176, // 327: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	36,  // 328: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	38,  // 329: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	40,  // 330: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	42,  // 331: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	44,  // 332: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	47,  // 333: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	51,  // 334: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	53,  // 335: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	59,  // 336: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	56,  // 337: fanout.admin.v1.AdminService.Admit:output_type -> fanout.admin.v1.AdmitResponse
+	61,  // 338: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	65,  // 339: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	67,  // 340: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	71,  // 341: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	73,  // 342: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	75,  // 343: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	77,  // 344: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	81,  // 345: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	79,  // 346: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	83,  // 347: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	85,  // 348: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	87,  // 349: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	186, // 350: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	184, // 351: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	49,  // 352: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	105, // 353: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	119, // 354: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	124, // 355: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	126, // 356: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	128, // 357: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	130, // 358: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	132, // 359: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	134, // 360: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	138, // 361: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	140, // 362: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	148, // 363: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	150, // 364: fanout.admin.v1.AdminService.Credentials:output_type -> fanout.admin.v1.CredentialsResponse
+	145, // 365: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	147, // 366: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	152, // 367: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	154, // 368: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	156, // 369: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	158, // 370: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	142, // 371: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	89,  // 372: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	91,  // 373: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	97,  // 374: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	99,  // 375: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	101, // 376: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	117, // 377: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	113, // 378: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	8,   // 379: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	6,   // 380: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 381: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	4,   // 382: fanout.admin.v1.AdminService.LastDelivered:output_type -> fanout.admin.v1.LastDeliveredResponse
+	246, // 383: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	247, // 384: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	313, // [313:385] is the sub-list for method output_type
+	241, // [241:313] is the sub-list for method input_type
 	241, // [241:241] is the sub-list for extension type_name
 	241, // [241:241] is the sub-list for extension extendee
 	0,   // [0:241] is the sub-list for field type_name
@@ -17628,22 +17729,22 @@ func file_fanout_admin_v1_admin_proto_init() {
 	}
 	file_fanout_admin_v1_board_proto_init()
 	file_fanout_admin_v1_running_proto_init()
-	file_fanout_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
-	file_fanout_admin_v1_admin_proto_msgTypes[21].OneofWrappers = []any{}
-	file_fanout_admin_v1_admin_proto_msgTypes[89].OneofWrappers = []any{
+	file_fanout_admin_v1_admin_proto_msgTypes[15].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[23].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[91].OneofWrappers = []any{
 		(*VerifyResponse_Progress)(nil),
 		(*VerifyResponse_Ref)(nil),
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[177].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[179].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   198,
+			NumMessages:   200,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

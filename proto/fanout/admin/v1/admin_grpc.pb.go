@@ -90,6 +90,7 @@ const (
 	AdminService_Receipts_FullMethodName          = "/fanout.admin.v1.AdminService/Receipts"
 	AdminService_Unused_FullMethodName            = "/fanout.admin.v1.AdminService/Unused"
 	AdminService_ProbeRegistry_FullMethodName     = "/fanout.admin.v1.AdminService/ProbeRegistry"
+	AdminService_LastDelivered_FullMethodName     = "/fanout.admin.v1.AdminService/LastDelivered"
 	AdminService_ReportCluster_FullMethodName     = "/fanout.admin.v1.AdminService/ReportCluster"
 	AdminService_Running_FullMethodName           = "/fanout.admin.v1.AdminService/Running"
 )
@@ -301,6 +302,8 @@ type AdminServiceClient interface {
 	Unused(ctx context.Context, in *UnusedRequest, opts ...grpc.CallOption) (*UnusedResponse, error)
 	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
 	ProbeRegistry(ctx context.Context, in *ProbeRegistryRequest, opts ...grpc.CallOption) (*ProbeRegistryResponse, error)
+	// LastDelivered returns the image that the agent has last given a tag. Only members call it.
+	LastDelivered(ctx context.Context, in *LastDeliveredRequest, opts ...grpc.CallOption) (*LastDeliveredResponse, error)
 	// ReportCluster reports to the agent's group what runs at one of its clusters. It replaces the cluster's last
 	// report.
 	ReportCluster(ctx context.Context, in *ReportClusterRequest, opts ...grpc.CallOption) (*ReportClusterResponse, error)
@@ -1117,6 +1120,16 @@ func (c *adminServiceClient) ProbeRegistry(ctx context.Context, in *ProbeRegistr
 	return out, nil
 }
 
+func (c *adminServiceClient) LastDelivered(ctx context.Context, in *LastDeliveredRequest, opts ...grpc.CallOption) (*LastDeliveredResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LastDeliveredResponse)
+	err := c.cc.Invoke(ctx, AdminService_LastDelivered_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) ReportCluster(ctx context.Context, in *ReportClusterRequest, opts ...grpc.CallOption) (*ReportClusterResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReportClusterResponse)
@@ -1344,6 +1357,8 @@ type AdminServiceServer interface {
 	Unused(context.Context, *UnusedRequest) (*UnusedResponse, error)
 	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
 	ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error)
+	// LastDelivered returns the image that the agent has last given a tag. Only members call it.
+	LastDelivered(context.Context, *LastDeliveredRequest) (*LastDeliveredResponse, error)
 	// ReportCluster reports to the agent's group what runs at one of its clusters. It replaces the cluster's last
 	// report.
 	ReportCluster(context.Context, *ReportClusterRequest) (*ReportClusterResponse, error)
@@ -1565,6 +1580,9 @@ func (UnimplementedAdminServiceServer) Unused(context.Context, *UnusedRequest) (
 }
 func (UnimplementedAdminServiceServer) ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ProbeRegistry not implemented")
+}
+func (UnimplementedAdminServiceServer) LastDelivered(context.Context, *LastDeliveredRequest) (*LastDeliveredResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LastDelivered not implemented")
 }
 func (UnimplementedAdminServiceServer) ReportCluster(context.Context, *ReportClusterRequest) (*ReportClusterResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportCluster not implemented")
@@ -2740,6 +2758,24 @@ func _AdminService_ProbeRegistry_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_LastDelivered_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LastDeliveredRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).LastDelivered(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_LastDelivered_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).LastDelivered(ctx, req.(*LastDeliveredRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_ReportCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReportClusterRequest)
 	if err := dec(in); err != nil {
@@ -3006,6 +3042,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ProbeRegistry",
 			Handler:    _AdminService_ProbeRegistry_Handler,
+		},
+		{
+			MethodName: "LastDelivered",
+			Handler:    _AdminService_LastDelivered_Handler,
 		},
 		{
 			MethodName: "ReportCluster",

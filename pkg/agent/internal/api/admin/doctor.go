@@ -19,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rpc/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 )
 
@@ -31,6 +32,7 @@ type SiteHandlers struct {
 	Checks       *diagnose.Doctor
 	Expiry       *expiry.Collector
 	Sharing      *sharing.Detector
+	Refs         *refs.Table
 	Clusters     *clusters.Reports
 }
 

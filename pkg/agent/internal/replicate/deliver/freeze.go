@@ -28,13 +28,13 @@ func (dr *Deliverer) Freeze(
 	ctx context.Context, record *catalogv1.Record, observed string, freeze *catalogv1.Freeze, until time.Time,
 ) error {
 	if observed == tagMissing {
-		if tried, err := dr.refill(ctx, record); tried || err != nil {
+		if tried, err := dr.refill(ctx, record, freeze); tried || err != nil {
 			return err
 		}
 	}
 	// If another member has put a newer image into a shared registry, remember it as the image that the tag
 	// must keep.
-	if err := dr.Refs.NoteShared(record, observed); err != nil {
+	if err := dr.Refs.NoteShared(record, observed, dr.Env.Now()); err != nil {
 		return err
 	}
 

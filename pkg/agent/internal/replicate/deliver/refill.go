@@ -21,7 +21,7 @@ const tagMissing = ""
 // refill restores a frozen tag that the registry has lost. The tag gets its former image, the one that it had
 // before the loss, which need not be the image of the current record. If there is no former image, refill
 // returns false and no error.
-func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (tried bool, _ error) {
+func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record, freeze *catalogv1.Freeze) (tried bool, _ error) {
 	ref := catalog.RefOf(record)
 	stored, err := dr.Refs.Stored(ref)
 	if err != nil {
@@ -29,6 +29,9 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (trie
 	}
 
 	former, err := dr.Refs.FrozenImage(record, stored)
+	if err == nil && dr.mayHaveMissedDelivery(record, freeze, former) {
+		former, err = dr.formerOfAllMembers(ctx, record, stored)
+	}
 	if err != nil {
 		// Mark the ref as pending, so that the failure is reported.
 		dr.Refs.Begin(ref, record.GetRevision(), tagMissing)
@@ -38,6 +41,39 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (trie
 		return false, nil
 	}
 	return true, dr.refillWith(ctx, record, former)
+}
+
+// mayHaveMissedDelivery reports whether another member may have put a newer image than former into a shared registry.
+// That is possible if the group was to serve another image when the freeze began.
+func (dr *Deliverer) mayHaveMissedDelivery(record *catalogv1.Record, freeze *catalogv1.Freeze, former refs.FrozenImage) bool {
+	if former.Wanted == nil || !dr.Desired.IsStorageShared() {
+		return false
+	}
+	atFreeze, known := dr.Desired.ServedAtFreeze(dr.Desired.Catalog(), freeze, record)
+	return !known || atFreeze != catalog.TagDigest(former.Wanted)
+}
+
+// formerOfAllMembers returns the newest former image that a member which shares the registry remembers. Without an
+// answer, the image counts as lost, since this member's own could move the tag back.
+func (dr *Deliverer) formerOfAllMembers(ctx context.Context, record *catalogv1.Record, stored refs.Stored) (refs.FrozenImage, error) {
+	ref := catalog.RefOf(record)
+	digests, err := dr.Remote.LastDelivered(ctx, ref)
+	if err != nil {
+		return refs.FrozenImage{}, fmt.Errorf("%w: %w", causes.ErrFrozenLost, err)
+	}
+
+	// The state keeps its time. With a time after the loss, the missing tag would look deleted by a person.
+	for _, digest := range digests {
+		if err := dr.Refs.NoteShared(record, digest, stored.At); err != nil {
+			return refs.FrozenImage{}, err
+		}
+	}
+
+	stored, err = dr.Refs.Stored(ref)
+	if err != nil {
+		return refs.FrozenImage{}, err
+	}
+	return dr.Refs.FrozenImage(record, stored)
 }
 
 // refillWith restores the lost tag of a record with its former image. former.From is the signed record that names

@@ -140,13 +140,13 @@ func (t *Table) digestBeforeFreeze(
 	return st.Base, true
 }
 
-// NoteShared updates the base of a frozen tag in a registry that several members share. observed is the digest
-// that the tag points to. That digest becomes the base if the record lists it as a newer image than the stored
-// base.
+// NoteShared updates the base of a frozen tag in a registry that several members share. observed is a digest
+// that the tag pointed to after the time since. That digest becomes the base if the record lists it as a newer image
+// than the stored base.
 //
 // That happens if another member has put the image while this site was away. With the outdated base, this site
 // would bring back an older image after the registry is wiped.
-func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
+func (t *Table) NoteShared(record *catalogv1.Record, observed string, since time.Time) error {
 	view := t.deps.Desired
 	if !view.IsStorageShared() || observed == "" {
 		return nil
@@ -177,7 +177,7 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 		Tag:        record.GetTag(),
 		Target:     &catalogv1.Descriptor{Digest: observed},
 	}
-	return t.MarkReturned(observedRecord, t.deps.Env.Now())
+	return t.MarkReturned(observedRecord, since)
 }
 
 // DescribeFrozenImage returns the FrozenImage that makes the tag of a record point to digest again. Only an

@@ -1,0 +1,39 @@
+package agent
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+// A member has missed a delivery to a shared Harbor, which is then frozen and wiped. Only that member can refill it.
+func TestFreeze_SharedRegistryIsRefilledByAMemberThatWasAway(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
+		hq, away := g.all["hq-a"], g.members[0]
+		broken := newHarbor(t, "broken")
+		broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
+		first := g.putProxyBefore(g.members[1])
+		second := g.putProxyBefore(g.members[2])
+
+		hq.waitDeliveredEverywhere("app/web:live", hq.push("app/web:live", image(100, 1)))
+		time.Sleep(time.Minute)
+		away.stop()
+		delivered := hq.push("app/web:live", image(100, 1))
+		away.waitServes("app/web:live", delivered)
+		time.Sleep(time.Minute)
+
+		hq.freezeGroup("hq/gd", time.Hour)
+		hq.push("app/web:live", image(100, 1))
+		time.Sleep(time.Minute)
+
+		first.Store(broken)
+		second.Store(broken)
+		g.Wipe()
+		away.start()
+		time.Sleep(10 * time.Minute)
+		away.waitServes("app/web:live", delivered)
+	})
+}
