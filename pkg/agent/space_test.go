@@ -393,6 +393,10 @@ func TestSpace_FullSiteFreesItself(t *testing.T) {
 			dir := city.storagePath("repositories/shop/web/_uploads/" + strings.Repeat("0", 36))
 			must(city.t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(dir+"/data", make([]byte, mib), 0o600)))
 		},
+		"upload that was being verified": func(_, city *site) {
+			dir := city.storagePath("repositories/shop/web/_uploads/" + strings.Repeat("0", 36))
+			must(city.t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(dir+"/verified-1", make([]byte, mib), 0o600)))
+		},
 		"garbage":        func(hq, _ *site) { hq.deliverReleases("shop/web:4"); hq.purge("shop/web:4") },
 		"previous image": func(hq, _ *site) { hq.deliverReleases("shop/web:1") },
 	}

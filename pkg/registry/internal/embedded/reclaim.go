@@ -76,8 +76,7 @@ func (e *Registry) Reclaim(ctx context.Context, opts ReclaimOptions) error {
 func (c *collector) sparesUpload(repo, id string, opts ReclaimOptions) bool {
 	// Spare an empty upload: removing it would free no space, and its owner is not known before the first
 	// write.
-	data, err := os.Stat(filepath.Join(c.repositoryPath(repo), "_uploads", id, dataFile))
-	if err != nil || data.Size() == 0 {
+	if isEmptyUpload(filepath.Join(c.repositoryPath(repo), "_uploads", id)) {
 		return true
 	}
 	// Spare an upload that belongs to a client's unfinished push.

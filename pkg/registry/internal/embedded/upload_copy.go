@@ -79,6 +79,16 @@ func renameIfClosed(upload, name string) bool {
 	return os.Rename(filepath.Join(upload, dataFile), filepath.Join(upload, name)) == nil
 }
 
+// isEmptyUpload reports whether the upload in a directory has no bytes. After a crash, they may be under the name of a copy.
+func isEmptyUpload(upload string) bool {
+	files, _ := os.ReadDir(upload) // An upload that can't be read counts as empty.
+	return !slices.ContainsFunc(files, func(file os.DirEntry) bool {
+		isContent := file.Name() == dataFile || strings.HasPrefix(file.Name(), copyPrefix)
+		info, err := file.Info()
+		return isContent && err == nil && info.Size() > 0
+	})
+}
+
 // lockedWriter is a driver.FileWriter that releases a lock when it is closed.
 type lockedWriter struct {
 	driver.FileWriter
