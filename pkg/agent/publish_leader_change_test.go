@@ -39,3 +39,27 @@ func TestPublishWait_LeaderStepsDown(t *testing.T) {
 		}
 	})
 }
+
+// A publish also outlasts the time in which its member has stepped down, and no other leads yet.
+func TestPublishWait_Election(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		leader, other, gd := sites["hq-a"], sites["hq-b"], sites["gd"]
+		leader.becomeRoot()
+		gd.waitServes("app/web:1", leader.push("app/web:1", image(100, 1)))
+		gd.stop()
+		leader.push("app/web:2", image(100, 1))
+
+		result := make(chan error, 1)
+		go func() {
+			_, err := leader.publish(&adminv1.PublishRequest{Ref: "app/web:2", Wait: true})
+			result <- err
+		}()
+		time.Sleep(10 * time.Second)
+		other.kill()
+		time.Sleep(12 * time.Second)
+		other.start()
+		gd.start()
+		must(t, <-result)
+	})
+}

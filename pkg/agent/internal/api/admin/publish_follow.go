@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -129,16 +130,24 @@ func (s *PublishHandlers) followRecord(
 		deliveredAt: map[string]*timestamppb.Timestamp{},
 	}
 
+	var steppedDown time.Time
 	for {
 		err := s.watchAtLeader(ctx, follower)
-		if !errors.Is(err, errLeadershipLost) {
+		awaitsElection := route.IsNoLeader(err) && time.Since(steppedDown) < successorTimeout
+		if errors.Is(err, errLeadershipLost) {
+			steppedDown = time.Now()
+		} else if !awaitsElection {
 			return follower.result(err)
 		}
+
 		if !wait.Sleep(ctx, route.WatchInterval) {
 			return ctx.Err()
 		}
 	}
 }
+
+// successorTimeout is how long a publish waits for the next leader after this member has stepped down.
+const successorTimeout = 20 * time.Second
 
 // errLeadershipLost ends a watch at a member that no longer receives the reports of the sites.
 var errLeadershipLost = errors.New("this member is no longer the root")
