@@ -25,9 +25,12 @@ func TestFreeze_SharedRegistryIsRefilledByAMemberThatWasAway(t *testing.T) {
 		away.waitServes("app/web:live", delivered)
 		time.Sleep(time.Minute)
 
+		// After these pushes, the record lists neither of the two images.
 		hq.freezeGroup("hq/gd", time.Hour)
-		hq.push("app/web:live", image(100, 1))
-		time.Sleep(time.Minute)
+		for range 12 {
+			hq.push("app/web:live", image(100, 1))
+			time.Sleep(5 * time.Second)
+		}
 
 		first.Store(broken)
 		second.Store(broken)

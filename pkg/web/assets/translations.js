@@ -245,7 +245,7 @@ export const translations = {
   "frozen-back": ["{0}；该站点仍保留的镜像：{1}", "%s; the site keeps an image that was %s"],
   "fix-frozen-back": ["如需同时回滚已冻结的分组，请运行 fanoutctl rollout rollback {0} --frozen", "to take it back there, too, run fanoutctl rollout rollback %s --frozen"],
   "frozen-image-lost": ["分组已冻结，而没有站点能提供 {0} 在冻结前的镜像", "the group is frozen, and no site provides the image that %s had before the freeze"],
-  "fix-frozen-image-lost": ["如果该镜像已彻底丢失，请解冻，让 {0} 获取当前的镜像", "if that image is gone for good, end the freeze, so that %s gets the current one"],
+  "fix-frozen-image-lost": ["请启动共用该镜像仓库的所有成员；如果该镜像已彻底丢失，请解冻，让 {0} 获取当前的镜像", "start each member that shares the registry; if that image is gone for good, end the freeze, so that %s gets the current one"],
   "full-stop": ["{0}。"],
   "group-failed": ["{0}：失败", "%s: failed"],
   "group-joined": ["{0} 新加入批次 {1}", "joined: %s: wave %s"],
@@ -865,7 +865,7 @@ export const translations = {
 
 /** @type {Record<string, string[]>} */
 export const causes = {
-  "cause.frozen-image-lost": ["分组已冻结，而没有站点能提供该标签在冻结前的镜像", "如果该镜像已彻底丢失，请解冻，让该站点获取当前的镜像"],
+  "cause.frozen-image-lost": ["分组已冻结，而没有站点能提供该标签在冻结前的镜像", "请启动共用该镜像仓库的所有成员；如果该镜像已彻底丢失，请解冻，让该站点获取当前的镜像"],
   "cause.platforms-refused": ["镜像仓库只接受包含全部平台的索引，而该站点只订阅了部分平台", "删除该站点配置中的 subscribe.platforms，并重启 Agent"],
   "cause.quota": ["该项目的配额已用完", "提高该项目的配额"],
   "cause.pull-rule": ["镜像仓库的规则禁止拉取该标签的内容，例如含漏洞或未签名的镜像", "按该项目的要求扫描、签名或修复镜像"],

@@ -130,7 +130,7 @@ var All = []Cause{
 		"push them again in a valid format"},
 	{"frozen-image-lost", wraps(ErrFrozenLost),
 		"the group is frozen, and no site provides the image that {ref} had before the freeze",
-		"if that image is gone for good, end the freeze, so that {site} gets the current one"},
+		"start each member that shares the registry; if that image is gone for good, end the freeze, so that {site} gets the current one"},
 	{cause.BlobDamaged, hasType[*DamagedError],
 		"the registry keeps a damaged file of a layer{figures}",
 		"remove the file {file} from the storage of {registry}"},

@@ -34,7 +34,7 @@ func (dr *Deliverer) Freeze(
 	}
 	// If another member has put a newer image into a shared registry, remember it as the image that the tag
 	// must keep.
-	if err := dr.Refs.NoteShared(record, observed, dr.Env.Now()); err != nil {
+	if err := dr.Refs.NoteShared(record, observed); err != nil {
 		return err
 	}
 

@@ -29,8 +29,8 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record, freez
 	}
 
 	former, err := dr.Refs.FrozenImage(record, stored)
-	if err == nil && dr.mayHaveMissedDelivery(record, freeze, former) {
-		former, err = dr.formerOfAllMembers(ctx, record, stored)
+	if err == nil && stored.Base != "" && dr.mayHaveMissedDelivery(record, freeze, former) {
+		former, err = dr.formerOfAllMembers(ctx, record, freeze, stored)
 	}
 	if err != nil {
 		// Mark the ref as pending, so that the failure is reported.
@@ -55,18 +55,17 @@ func (dr *Deliverer) mayHaveMissedDelivery(record *catalogv1.Record, freeze *cat
 
 // formerOfAllMembers returns the newest former image that a member which shares the registry remembers. Without an
 // answer, the image counts as lost, since this member's own could move the tag back.
-func (dr *Deliverer) formerOfAllMembers(ctx context.Context, record *catalogv1.Record, stored refs.Stored) (refs.FrozenImage, error) {
+func (dr *Deliverer) formerOfAllMembers(
+	ctx context.Context, record *catalogv1.Record, freeze *catalogv1.Freeze, stored refs.Stored,
+) (refs.FrozenImage, error) {
 	ref := catalog.RefOf(record)
 	digests, err := dr.Remote.LastDelivered(ctx, ref)
 	if err != nil {
 		return refs.FrozenImage{}, fmt.Errorf("%w: %w", causes.ErrFrozenLost, err)
 	}
 
-	// The state keeps its time. With a time after the loss, the missing tag would look deleted by a person.
-	for _, digest := range digests {
-		if err := dr.Refs.NoteShared(record, digest, stored.At); err != nil {
-			return refs.FrozenImage{}, err
-		}
+	if err := dr.Refs.NoteRemembered(record, freeze, stored, digests); err != nil {
+		return refs.FrozenImage{}, err
 	}
 
 	stored, err = dr.Refs.Stored(ref)

@@ -191,8 +191,8 @@ func (p *Publisher) Propose(
 }
 
 // ProposePublish checks that a push may be published, proposes it to the leader, and returns the resulting
-// record. It fills in the fields Traceparent and Children of push. The record then refers to the tracing span
-// in ctx.
+// record. It fills in the fields Traceparent, Children and SubjectPublished of push. The record then refers to the
+// tracing span in ctx.
 func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish, actor string) (*catalogv1.Record, error) {
 	push.Traceparent = p.Tracer.Traceparent(ctx)
 	ref := catalog.Ref{Repository: push.GetRepository(), Tag: push.GetTag()}

@@ -1,6 +1,8 @@
 package refs
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -8,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // A freeze stops all changes of tags in a group. But a registry may lack a frozen tag, because it has lost the
@@ -140,20 +143,19 @@ func (t *Table) digestBeforeFreeze(
 	return st.Base, true
 }
 
-// NoteShared updates the base of a frozen tag in a registry that several members share. observed is a digest
-// that the tag pointed to after the time since. That digest becomes the base if the record lists it as a newer image
-// than the stored base.
+// NoteShared updates the base of a frozen tag in a registry that several members share. observed is the digest
+// that the tag points to. That digest becomes the base if the record lists it as a newer image than the stored
+// base.
 //
 // That happens if another member has put the image while this site was away. With the outdated base, this site
 // would bring back an older image after the registry is wiped.
-func (t *Table) NoteShared(record *catalogv1.Record, observed string, since time.Time) error {
+func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 	view := t.deps.Desired
 	if !view.IsStorageShared() || observed == "" {
 		return nil
 	}
 
-	wanted := view.Project(record) // the record as it applies to this group
-	newestFirst := append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
+	newestFirst := t.imagesOf(record)
 	observedIndex := slices.Index(newestFirst, observed)
 	if observedIndex < 0 {
 		return nil // the record does not list the image
@@ -171,13 +173,50 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string, since time
 		return nil // the base is not outdated
 	}
 
-	// MarkReturned stores the target of a record as the base, and keeps the stored revision.
-	observedRecord := &catalogv1.Record{
+	return t.setSharedBase(record, st, observed, t.deps.Env.Now())
+}
+
+// NoteRemembered is like NoteShared, for a tag that the registry has lost. remembered has the bases of the other members.
+// The error wraps causes.ErrFrozenLost if it can't be determined which image is the newest.
+func (t *Table) NoteRemembered(record *catalogv1.Record, freeze *catalogv1.Freeze, st Stored, remembered []string) error {
+	// Pushes during the freeze change the order of the record's history, and drop its older images.
+	atFreeze, _ := t.deps.Desired.Catalog().AtFreeze(freeze, record)
+	newestFirst := t.imagesOf(cmp.Or(atFreeze, record))
+
+	remembered = append(slices.Clone(remembered), st.Base)
+	isOther := func(digest string) bool { return digest != "" && digest != st.Base }
+	if !slices.ContainsFunc(remembered, isOther) {
+		return nil
+	}
+
+	i := slices.IndexFunc(newestFirst, func(digest string) bool { return digest != "" && slices.Contains(remembered, digest) })
+	if i < 0 {
+		return fmt.Errorf("%w: the members that share the registry remember different images", causes.ErrFrozenLost)
+	}
+	if newestFirst[i] == st.Base {
+		return nil
+	}
+
+	// The state keeps its time. With a time after the loss, the missing tag would look deleted by a person.
+	return t.setSharedBase(record, st, newestFirst[i], st.At)
+}
+
+// imagesOf returns the digests that a record gives and has given this group, the newest first.
+func (t *Table) imagesOf(record *catalogv1.Record) []string {
+	wanted := t.deps.Desired.Project(record)
+	return append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
+}
+
+// setSharedBase stores as the base an image that another member has delivered. The stored revision stays, so the
+// record still counts as new. But it must not be 0, or the tag would look older than the agent.
+func (t *Table) setSharedBase(record *catalogv1.Record, st Stored, digest string, at time.Time) error {
+	delivered := &catalogv1.Record{
 		Repository: record.GetRepository(),
 		Tag:        record.GetTag(),
-		Target:     &catalogv1.Descriptor{Digest: observed},
+		Target:     &catalogv1.Descriptor{Digest: digest},
 	}
-	return t.MarkReturned(observedRecord, since)
+	st = st.InEpochOf(t.deps.Desired.Catalog())
+	return t.setBase(delivered, store.RefState{BaseRevision: max(st.BaseRevision, 1), Epoch: st.Epoch, At: at})
 }
 
 // DescribeFrozenImage returns the FrozenImage that makes the tag of a record point to digest again. Only an
