@@ -120,7 +120,7 @@ func (p *pods) container(i int, data string) *container {
 	set := p.set()
 	spec := set.Spec.Template.Spec
 	pod := fmt.Sprintf("%s-%d", set.Name, i)
-	env := map[string]string{}
+	env := map[string]string{"KUBERNETES_SERVICE_HOST": "127.0.0.1"} // The kubelet sets this in each pod.
 	for _, v := range spec.Containers[0].Env {
 		switch from := v.ValueFrom; {
 		case from == nil:
