@@ -193,11 +193,13 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 }
 
 // IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun
-// since the restore. Such a rollout does not wait for the image, which may still be on its way back to
+// since the restore, or the image was rolled back. Neither waits for the image, which may still be on its way back to
 // headquarters, or may be lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
 	predatesRestore := h.IsRestored(rec, digest) || isRejectedChoice(rec, digest)
-	return predatesRestore && h.hasRolloutSinceRestore(rec)
+	rollback := Find(rec.GetLifecycle().GetWithdrawn(), digest)
+	isRolledBack := rollback != nil && h.Compare(rollback, h.DecisionFor(rec, digest)) > 0
+	return predatesRestore && (isRolledBack || h.hasRolloutSinceRestore(rec))
 }
 
 // hasRolloutSinceRestore reports whether a record has a rollout whose image was chosen after the last restore.

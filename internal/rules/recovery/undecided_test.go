@@ -40,3 +40,25 @@ func TestIsSuperseded_CandidateThatWasPromoted(t *testing.T) {
 		}
 	}
 }
+
+// The rollback of a restored rollout needs the earlier image, and not the rollout's own, which may be lost.
+func TestIsSuperseded_RolledBack(t *testing.T) {
+	history := History{Epoch: "new", Ancestors: []*catalogv1.Ancestor{{Position: &catalogv1.Position{Epoch: "old", Revision: 5}}}}
+	rec := &catalogv1.Record{
+		Revision: 9,
+		Target:   &catalogv1.Descriptor{Digest: "earlier"},
+		Releases: []*catalogv1.Release{{Rollout: "a", Target: &catalogv1.Descriptor{Digest: "lost"}}},
+		Lifecycle: &catalogv1.Lifecycle{Decisions: []*catalogv1.Decision{
+			{Digest: "earlier", Epoch: "old", Revision: 2},
+			{Digest: "lost", Epoch: "old", Revision: 4},
+		}},
+	}
+	if history.IsSuperseded(rec, "lost") {
+		t.Error("the image is not needed, although its rollout may continue")
+	}
+
+	rec.Lifecycle.Withdrawn = []*catalogv1.Decision{{Digest: "lost", Epoch: "new", Revision: 9}}
+	if !history.IsSuperseded(rec, "lost") || history.IsSuperseded(rec, "earlier") {
+		t.Error("the rollback does not need exactly the earlier image")
+	}
+}
