@@ -188,6 +188,27 @@ func testPublishDuringADelivery(t *testing.T) {
 	m.waitSettled()
 }
 
+// A request that names no image to keep does not bring back the image of a tag that was deleted after its conflict.
+func TestConflictOverADeletedTag(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		const ref = "app/web:1"
+		m, _ := startGatedMasters(t)
+		m.a.becomeRoot()
+		m.b.kill()
+		m.push(m.a, ref)
+		lost := m.b.push(ref, image(1<<10, 1))
+		m.waitServeAll(m.gd)
+		m.b.start()
+		eventually(t, "the conflict is listed", func() error { return m.a.checkConflictLoser(lost) })
+		m.a.unpublish(ref)
+
+		_, err := m.a.admin.SettleConflict(t.Context(), &adminv1.SettleConflictRequest{Ref: ref})
+		must(t, checkContains(fmt.Sprint(err), "InvalidArgument", lost))
+		time.Sleep(time.Minute)
+		must(t, m.gd.checkGone(ref))
+	})
+}
+
 // A conflict is resolved while a master still shows the push that lost, because its registry accepts no tags. At each
 // attempt, its agent sees the two pushes again, but must not list them again, or take the loser for a new push.
 func TestResolvedConflictStaysResolved(t *testing.T) { inWorld(t, testResolvedConflict) }

@@ -158,7 +158,7 @@ func (s *RecordHandlers) trySettle(
 	keep := req.GetKeep()
 	loserSite, isLoser := siteOfLoser(conflicts, keep)
 	switch {
-	case catalog.TagDigest(served) == keep:
+	case keep != "" && catalog.TagDigest(served) == keep:
 		// The user keeps the image that the ref has now.
 		change.Target = served.GetTarget()
 	case isLoser && loserSite != s.Config.Site:
