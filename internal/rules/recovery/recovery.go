@@ -192,14 +192,17 @@ func (h History) KeepsDelivered(delivered *catalogv1.Decision, rec *catalogv1.Re
 	return isLaterThanWanted && isLaterThanRollback
 }
 
-// IsSuperseded reports whether an image of a record is from before the last restore, and a rollout has begun
-// since the restore, or the image was rolled back. Neither waits for the image, which may still be on its way back to
-// headquarters, or may be lost for good.
+// IsSuperseded reports whether an image of a record is from before the last restore, and a rollback or a new rollout
+// replaces it. Neither of these waits for the image, which may still be on its way back to headquarters, or may be
+// lost for good.
 func (h History) IsSuperseded(rec *catalogv1.Record, digest string) bool {
 	predatesRestore := h.IsRestored(rec, digest) || isRejectedChoice(rec, digest)
+
 	rollback := Find(rec.GetLifecycle().GetWithdrawn(), digest)
 	isRolledBack := rollback != nil && h.Compare(rollback, h.DecisionFor(rec, digest)) > 0
-	return predatesRestore && (isRolledBack || h.hasRolloutSinceRestore(rec))
+	isReplaced := isRolledBack || h.hasRolloutSinceRestore(rec)
+
+	return predatesRestore && isReplaced
 }
 
 // hasRolloutSinceRestore reports whether a record has a rollout whose image was chosen after the last restore.
