@@ -206,6 +206,15 @@ func TestConflictOverADeletedTag(t *testing.T) {
 		must(t, checkContains(fmt.Sprint(err), "InvalidArgument", lost))
 		time.Sleep(time.Minute)
 		must(t, m.gd.checkGone(ref))
+
+		// The manual advises this to a person who wants neither image.
+		_, err = m.a.admin.SettleConflict(t.Context(), &adminv1.SettleConflictRequest{Ref: ref, Keep: lost})
+		must(t, err)
+		m.gd.waitServes(ref, lost)
+		m.a.unpublish(ref)
+		time.Sleep(time.Minute)
+		m.a.requireNoConflicts()
+		must(t, m.gd.checkGone(ref))
 	})
 }
 
