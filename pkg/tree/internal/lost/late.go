@@ -31,6 +31,9 @@ func (r Records) DecideLate(snap *catalog.Snapshot, tree Tree) []*catalogv1.Take
 			unknown.byRef[ref] = n
 			continue
 		}
+		if r.isOutdated(snap, n, current) {
+			continue
+		}
 
 		change := n.answerLate(snap, current, tree, r.earlierImages(snap, n))
 		if change != nil && !r.bringsPurged(snap, n, change) {
@@ -41,6 +44,23 @@ func (r Records) DecideLate(snap *catalog.Snapshot, tree Tree) []*catalogv1.Take
 
 	added, _ := unknown.Decide(snap, tree)
 	return append(added, changes...)
+}
+
+// isOutdated reports whether a group above the child has returned later changes, and has so given the child a candidate.
+// A city that follows its fallback parent answers for itself, although it may be behind its province.
+func (r Records) isOutdated(snap *catalog.Snapshot, n *newest, current *catalogv1.Record) bool {
+	child := n.children[0]
+	if !recovery.IsUndecided(current) || recovery.IsUnknownAt(current, child) {
+		return false
+	}
+
+	history := recovery.HistoryOf(snap)
+	for above := grouppath.Parent(child); above != ""; above = grouppath.Parent(above) {
+		if history.Compare(r.reached[above], ChangeOf(n.record)) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // answerLate adds the child's groups to the candidates of a tag, and settles it if all groups then agree. It moves no other

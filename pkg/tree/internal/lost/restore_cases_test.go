@@ -99,6 +99,12 @@ func TestRestore_Cases(t *testing.T) {
 			commands: "push live A, delete live, push live B, delete live",
 			backup:   2, north: 3, city: 3, south: 4, late: []string{south, north}, isDeleted: true,
 		},
+		{
+			name: "a city that is behind its province answers by way of its fallback parent",
+			commands: "push live A, promote live B hq/north/city, advance live, advance live, advance live, " +
+				"promote live A hq/south, advance live",
+			backup: 0, north: 7, city: 1, south: 7, early: []string{north, south}, late: []string{"hq/north/city"},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)
