@@ -49,13 +49,18 @@ delivers one of them. The other one is kept and listed here until you resolve th
 	return cmd
 }
 
+// keepNone is the value of --keep with which a deleted tag stays deleted.
+const keepNone = "none"
+
 func (a *app) settleCommand() *cobra.Command {
 	var keep string
 	cmd := &cobra.Command{
 		Use:   "settle REF --keep DIGEST",
 		Short: "Resolve a conflict by choosing a digest",
 		Long: `Publish the digest given with --keep, if the tag doesn't have it already, and resolve all
-conflicts of REF. After that, registries may garbage-collect the other images.`,
+conflicts of REF. After that, registries may garbage-collect the other images.
+
+If the tag is deleted and should stay so, use --keep none.`,
 		Example:           `  fanoutctl conflicts settle team/app:1.4 --keep sha256:…`,
 		Args:              argsBetween(1, 1, "one REF"),
 		ValidArgsFunction: a.completeRefs(1),
@@ -64,7 +69,9 @@ conflicts of REF. After that, registries may garbage-collect the other images.`,
 			if err != nil {
 				return err
 			}
-			if !registry.ValidDigest(keep) {
+			if keep == keepNone {
+				keep = ""
+			} else if !registry.ValidDigest(keep) {
 				return wrongUsage(fmt.Sprintf("--keep %q is not a digest (sha256: and 64 hexadecimal digits)", keep), "To list the digests, run: fanoutctl conflicts")
 			}
 

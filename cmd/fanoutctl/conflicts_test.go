@@ -47,6 +47,13 @@ func TestConflicts(t *testing.T) {
 	if r := runCtl(t, "--server", server, "conflicts", "settle", "team/app:1", "--keep", digestB); r.code != 0 || !strings.Contains(r.out, "now has "+digestB+", as revision 9; 1 conflict resolved") {
 		t.Errorf("%+v", r)
 	}
+	if r := runCtl(t, "--server", server, "conflicts", "settle", "team/app:1", "--keep", "none"); r.out != "team/app:1 stays deleted; 1 conflict resolved\n" {
+		t.Errorf("%+v", r)
+	}
+	list.Conflicts[0].Now = &adminv1.ConflictSide{Revision: 9}
+	if r := runCtl(t, "--server", server, "conflicts"); !strings.Contains(r.out, "--keep none") {
+		t.Errorf("%+v", r)
+	}
 	if r := runCtl(t, "--server", server, "conflicts", "settle", "team/app:1", "--keep", "sha256:abc"); r.code != 2 || !strings.Contains(r.err, `--keep "sha256:abc" is not a digest`) {
 		t.Errorf("exit %d: %s", r.code, r.err)
 	}

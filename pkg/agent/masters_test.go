@@ -188,7 +188,7 @@ func testPublishDuringADelivery(t *testing.T) {
 	m.waitSettled()
 }
 
-// A request that names no image to keep does not bring back the image of a tag that was deleted after its conflict.
+// A person who wants neither image deletes the tag, and keeps none. No image comes back for that.
 func TestConflictOverADeletedTag(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		const ref = "app/web:1"
@@ -200,19 +200,20 @@ func TestConflictOverADeletedTag(t *testing.T) {
 		m.waitServeAll(m.gd)
 		m.b.start()
 		eventually(t, "the conflict is listed", func() error { return m.a.checkConflictLoser(lost) })
+
+		keepNone := &adminv1.SettleConflictRequest{Ref: ref}
+		_, err := m.a.admin.SettleConflict(t.Context(), keepNone)
+		must(t, checkContains(fmt.Sprint(err), "InvalidArgument", "unpublish it first", lost))
+
 		m.a.unpublish(ref)
-
-		_, err := m.a.admin.SettleConflict(t.Context(), &adminv1.SettleConflictRequest{Ref: ref})
-		must(t, checkContains(fmt.Sprint(err), "InvalidArgument", lost))
-		time.Sleep(time.Minute)
-		must(t, m.gd.checkGone(ref))
-
-		// The manual advises this to a person who wants neither image.
-		_, err = m.a.admin.SettleConflict(t.Context(), &adminv1.SettleConflictRequest{Ref: ref, Keep: lost})
+		settled, err := m.a.admin.SettleConflict(t.Context(), keepNone)
 		must(t, err)
-		m.gd.waitServes(ref, lost)
-		m.a.unpublish(ref)
+		if settled.GetDigest() != "" || !slices.Equal(settled.GetLosers(), []string{lost}) {
+			t.Errorf("the answer is %v", settled)
+		}
+
 		time.Sleep(time.Minute)
+		must(t, m.b.checkGone(ref))
 		m.a.requireNoConflicts()
 		must(t, m.gd.checkGone(ref))
 	})

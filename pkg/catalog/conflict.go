@@ -69,8 +69,7 @@ func (m *Machine) noteConflict(note *catalogv1.NoteConflict) *Refusal {
 // resolveConflict removes conflicts of a ref from the list: those in which the image s.Digest lost, or all if
 // s.Digest is empty.
 //
-// The command SettleConflict is no longer proposed, but older versions may have put it into the raft log. A
-// person's decision is now a publish: see conflictsResolvedBy.
+// It is for a tag that stays deleted. A decision for an image is a publish: see conflictsResolvedBy.
 func (m *Machine) resolveConflict(s *catalogv1.SettleConflict) *Refusal {
 	if !m.isHeadquarters {
 		return refuse(ErrNotHeadquarters, "conflicts are resolved at headquarters only")

@@ -132,7 +132,12 @@ func (c Conflicts) Text(style Style) string {
 		}
 	}
 
-	return table(style, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
+	advice := "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
+	isDeleted := func(x Conflict) bool { return x.Now.Revision > 0 && x.Now.Digest == "" }
+	if slices.ContainsFunc(c.Conflicts, isDeleted) {
+		advice += "To leave a deleted tag deleted, use --keep none.\n"
+	}
+	return table(style, head, rows) + advice
 }
 
 // row returns the row of a push in the table of conflicts. what says how the push has fared.

@@ -144,6 +144,9 @@ func UndoneOf(resp *adminv1.UndoResponse) Changed {
 // Text returns the new digest, and the sites that still need a promotion.
 func (c Changed) Text(style Style) string {
 	text := fmt.Sprintf("%s now has %s, as revision %s", style.paint(bold, Clean(c.Ref)), Clean(c.Digest), countText(c.Revision))
+	if c.Digest == "" {
+		text = style.paint(bold, Clean(c.Ref)) + " stays deleted"
+	}
 	if c.Settled > 0 {
 		text += "; " + Plural(int(c.Settled), "conflict") + " resolved"
 	}

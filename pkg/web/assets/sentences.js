@@ -285,6 +285,7 @@ const zh = [
   ["to the fallback parent %s, by %s", "已通过 {1} 连接备用上级 {0}"],
   ["to %s, by %s", "已通过 {1} 连接 {0}"],
   ["%s is kept, by %s", "保留 {0}，操作人 {1}"],
+  ["the tag stays deleted, by %s", "该标签保持已删除状态，操作人 {0}"],
   ["%s may join %s, by %s", "{0} 可加入 {1}，操作人 {2}"],
   ["of %s, by %s", "属于 {0}，操作人 {1}"],
   ["%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %s in epoch %s", "{0} 恢复了镜像目录（{1}、{2}、{3}），保存于纪元 {4}；从纪元 {6} 的变更序号 {5} 继续"],

@@ -4994,8 +4994,8 @@ func (x *NoteConflict) GetCurrent() bool {
 	return false
 }
 
-// SettleConflict removes a conflict from the list without informing the sites. It is no longer proposed, see
-// Publish.settles.
+// SettleConflict removes a conflict from the list without informing the sites. It is for a tag that stays
+// deleted. A decision for an image uses Publish.settles.
 type SettleConflict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// repository is the repository of the ref.

@@ -133,6 +133,13 @@ func (s *RecordHandlers) trySettle(
 	ctx context.Context, ref catalog.Ref, req *adminv1.SettleConflictRequest, actor string,
 ) (*adminv1.SettleConflictResponse, error) {
 	snap := s.Node.Catalog()
+	conflicts := slices.Collect(snap.Conflicts(ref))
+	stored, hasRecord := snap.Get(ref)
+	isDeleted := !hasRecord || catalog.Tombstone(stored)
+	if isDeleted && len(conflicts) > 0 && req.GetKeep() == "" {
+		return s.keepDeletion(ctx, ref, stored.GetRevision(), conflicts, actor)
+	}
+
 	record, err := s.Overview.RequireRecord(ref)
 	if err != nil {
 		return nil, err
@@ -140,7 +147,6 @@ func (s *RecordHandlers) trySettle(
 
 	// served is the record as headquarters serves it. During a rollout, other groups may serve another image.
 	served := s.Desired.Project(record)
-	conflicts := slices.Collect(snap.Conflicts(ref))
 	if len(conflicts) == 0 {
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
@@ -158,7 +164,10 @@ func (s *RecordHandlers) trySettle(
 	keep := req.GetKeep()
 	loserSite, isLoser := siteOfLoser(conflicts, keep)
 	switch {
-	case keep != "" && catalog.TagDigest(served) == keep:
+	case keep == "":
+		return nil, status.Errorf(codes.InvalidArgument, "%s is not deleted: unpublish it first, or keep %s",
+			ref, describeChoices(served, conflicts, "" /* unavailable */))
+	case catalog.TagDigest(served) == keep:
 		// The user keeps the image that the ref has now.
 		change.Target = served.GetTarget()
 	case isLoser && loserSite != s.Config.Site:
@@ -202,6 +211,29 @@ func (s *RecordHandlers) trySettle(
 		Revision: published.GetRevision(),
 		Settled:  countSettled(conflicts, change.GetSettles()),
 		Losers:   change.GetSettles(),
+	}, nil
+}
+
+// keepDeletion settles the conflicts of a deleted tag for a person who wants none of their images. No site has to
+// change, so the record stays at its revision.
+func (s *RecordHandlers) keepDeletion(
+	ctx context.Context, ref catalog.Ref, revision uint64, conflicts []*catalogv1.Conflict, actor string,
+) (*adminv1.SettleConflictResponse, error) {
+	losers := digestsToSettle(conflicts)
+	for _, digest := range losers {
+		settle := &catalogv1.SettleConflict{Repository: ref.Repository, Tag: ref.Tag, Digest: digest}
+		err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SettleConflict{SettleConflict: settle}})
+		if err != nil {
+			return nil, s.Explainer.CallerError(ctx, ref, err)
+		}
+	}
+
+	s.Events.Normal("ConflictSettled", ref.String(), fmt.Sprintf("the tag stays deleted, by %s", actor))
+	return &adminv1.SettleConflictResponse{
+		Ref:      ref.String(),
+		Revision: revision,
+		Settled:  countSettled(conflicts, losers),
+		Losers:   losers,
 	}, nil
 }
 
