@@ -82,6 +82,7 @@ type pacer struct {
 	peakRate    float64   // follows the highest rate, about one horizon late
 	peakUpdated time.Time // when peakRate was last updated
 	lastGrowth  time.Time // when the rate of a long link last grew by speedUpGain
+	lastOverdue time.Time // when bytes last arrived for a lease that had expired
 }
 
 // lease is the part of the window that one request uses.
@@ -94,6 +95,7 @@ type lease struct {
 	arrivedBefore int64 // the value of pacer.arrivedBytes when the lease began
 	isProbe       bool
 	answered      bool // the first answer has arrived
+	expired       bool // the request has taken too long: see expire
 }
 
 // isOpen reports whether the lease still counts against the window.
@@ -234,6 +236,9 @@ func (p *pacer) recordBytes(l *lease, n int64) {
 	p.arrivedBytes += n
 	p.lastUsed = time.Now()
 	p.recordAnswer(l, 0 /* delay */)
+	if l.expired {
+		p.lastOverdue = time.Now()
+	}
 
 	l.received += n
 	if l.received >= l.size {
@@ -254,7 +259,7 @@ func (p *pacer) measure(l *lease) {
 	maxWindow := p.window + maxGrowth*l.size
 
 	// While the connections of a long link speed up, the window must stay ahead of them.
-	if p.showsSpeedUp(sample) {
+	if p.showsSpeedUp(l, sample) {
 		horizon += speedUpQueueTime
 		maxWindow = MaxBlob
 		p.lastGrowth = time.Now()
@@ -277,9 +282,13 @@ func (p *pacer) measure(l *lease) {
 	}
 }
 
-// showsSpeedUp reports whether a sample of the rate shows that the connections of a long link are getting
-// faster: it is far above the earlier samples.
-func (p *pacer) showsSpeedUp(sample float64) bool {
+// showsSpeedUp reports whether the sample of the rate during a request shows that the connections of a long link
+// are getting faster: it is far above the earlier samples.
+func (p *pacer) showsSpeedUp(l *lease, sample float64) bool {
+	// The bytes of an overdue request have mostly crossed the link before the sample began, and that link is full.
+	if !p.lastOverdue.Before(l.began) {
+		return false
+	}
 	return p.isLong() && sample > speedUpMinRate && sample > speedUpGain*p.peakRate
 }
 
@@ -318,6 +327,7 @@ func (p *pacer) expire(l *lease) (wasOpen bool) {
 
 	p.measure(l)
 	p.release(l)
+	l.expired = true
 	return true
 }
 
