@@ -258,12 +258,16 @@ func (t *site) checkSyncedAfterRestore(reader *site) error {
 		return errors.New("it has not followed the restore")
 	}
 
+	// A province returns its records before it follows the restore. Until then, only a city with a fallback parent can follow.
+	hasFollowed := func(member *site) bool { return member.knows(hasEpoch) }
+	hasPassedProvince := g.fallback && !slices.ContainsFunc(g.parent.sites, hasFollowed)
+
 	for _, f := range s.allRefs() {
 		if !f.restored || len(f.orders) > 0 {
 			continue
 		}
 		isAsNewAsProvince := slices.Contains(f.values[g][f.survives[g]:], t.shows(f))
-		if !isAsNewAsProvince && !t.mayLagBehind(f) {
+		if !isAsNewAsProvince && !t.mayLagBehind(f) && !s.excused(provinceUnheard, hasPassedProvince) {
 			return fmt.Errorf("it shows %s as %s, although its province had a later value of %v", f, short(t.shows(f)), shorts(f.values[g]))
 		}
 	}

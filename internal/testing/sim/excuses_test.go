@@ -71,6 +71,7 @@ var (
 	pinUnsigned       = newExcuse("guarantee 4: the pin of an earlier image that headquarters has lost has no referrers")
 	bytesAfterLoss    = newExcuse("guarantee 5: a fault lets the blobs that a group lacks cross its link again")
 	forgottenCity     = newExcuse("guarantee 8: a province that has lost its data is synced without what only a city needs")
+	provinceUnheard   = newExcuse("guarantee 8: after a restore, a city is synced at its fallback parent before its province has answered")
 	lossUnnoticed     = newExcuse("guarantee 8: a report does not know yet that a fault has removed a tag")
 	frozenSynced      = newExcuse("guarantee 8: a frozen site is synced, although a tag waits for the thaw")
 	newMachineAhead   = newExcuse("guarantee 9: a frozen agent that has lost its data puts an image that had not arrived yet")
