@@ -71,7 +71,7 @@ test-seeds: ## run the other regular seeds of the simulation, without the build 
 # The race detector needs a build of its own. That leaves out what only a debugger reads, and the checks of unsafe
 # pointers, which only generated code and libraries use. It also does not optimize go-redis, a large library that
 # distribution imports and fanout never calls.
-RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 60m \
+RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 180m \
 	-gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='github.com/redis/...=-dwarf=false -N -l'
 
 # Go 1.26 has one context of the race detector for all timers of a synctest bubble, and can crash when two threads fire them

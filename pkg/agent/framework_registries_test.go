@@ -21,6 +21,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/testing/registryfixture"
 	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -462,6 +463,9 @@ func (c *countingRegistry) fill(t testing.TB, refs, tagsPer int) map[catalog.Ref
 	}
 	return out
 }
+
+// secondSweeper returns a sweeper for the test's goroutine. That of a running agent belongs to the agent's loop.
+func (a *Agent) secondSweeper() *sweep.Sweeper { return sweep.New(a.sweeper.Deps) }
 
 func (c *countingRegistry) sweep(t testing.TB, a *Agent, urgent bool) {
 	t.Helper()

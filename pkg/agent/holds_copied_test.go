@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/model/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -62,11 +63,12 @@ func testHoldsCopied(t *testing.T) {
 			return nil
 		})
 	}
+	sweepers := []*sweep.Sweeper{gd.secondSweeper(), sz.secondSweeper()}
 	sweep := func() {
 		t.Helper()
 		for range 2 { // the first one may only note the hold
-			for _, s := range []*live{gd, sz} {
-				must(t, s.sweeper.Sweep(t.Context(), true))
+			for _, sweeper := range sweepers {
+				must(t, sweeper.Sweep(t.Context(), true))
 			}
 		}
 	}
@@ -129,9 +131,10 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	c.put(t, "app/web", hold, annotatedIndex("old"))
 	other := registry.MarkerTag("a site of another fabric")
 	c.put(t, registry.MarkerRepository, other, annotatedIndex("marker"))
+	sweeper := m.secondSweeper()
 	for _, want := range []string{held, ""} {
 		for range 2 { // the first sweep only notes it
-			must(t, m.sweeper.Sweep(t.Context(), true))
+			must(t, sweeper.Sweep(t.Context(), true))
 		}
 		if got := shown("app/web", hold); got != want {
 			t.Errorf("the hold shows %q, want %q", got, want)

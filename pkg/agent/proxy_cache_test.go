@@ -11,7 +11,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/operation/promotion"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -43,7 +42,7 @@ func testProxyCacheIsNotRead(t *testing.T) {
 	pushed("cache/app", img)
 	gd.waitRefState("cache/app:1", "failed", "proxy cache")
 	for _, l := range []*live{hq, gd} {
-		if err := sweep.New(l.sweeper.Deps).Sweep(t.Context(), true); err != nil {
+		if err := l.secondSweeper().Sweep(t.Context(), true); err != nil {
 			t.Errorf("%s: %v", l.Config.Group, err)
 		}
 	}

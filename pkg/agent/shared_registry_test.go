@@ -172,8 +172,9 @@ func testOneHarborHoldOfLostMember(t *testing.T) {
 	_, err := b.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: "a"})
 	must(t, err)
 	g.SetTag("app/web", local.HoldTag(digest), digest)
+	sweeper := b.agent.secondSweeper()
 	eventually(t, "the hold goes", func() error {
-		return errors.Join(b.agent.sweeper.Sweep(t.Context(), true), b.checkGone("app/web:"+local.HoldTag(digest)))
+		return errors.Join(sweeper.Sweep(t.Context(), true), b.checkGone("app/web:"+local.HoldTag(digest)))
 	})
 }
 
