@@ -40,3 +40,38 @@ func TestFreeze_SharedRegistryIsRefilledByAMemberThatWasAway(t *testing.T) {
 		away.waitServes("app/web:live", delivered)
 	})
 }
+
+// A member has missed a deletion from a shared Harbor, which is then frozen and wiped. It must not bring the tag back.
+func TestFreeze_SharedRegistryGetsNoDeletedTagBack(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
+		hq, away := g.all["hq-a"], g.members[0]
+		broken := newHarbor(t, "broken")
+		broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
+		first := g.putProxyBefore(g.members[1])
+		second := g.putProxyBefore(g.members[2])
+
+		// The other tag keeps the image available.
+		img := image(100, 1)
+		digest := hq.push("app/web:1", img)
+		hq.waitDeliveredEverywhere("app/web:1", digest)
+		hq.waitDeliveredEverywhere("app/web:old", hq.push("app/web:old", img))
+		time.Sleep(time.Minute)
+		away.stop()
+		hq.unpublish("app/web:old")
+		time.Sleep(2 * time.Minute)
+		must(t, away.checkGone("app/web:old"))
+
+		hq.freezeGroup("hq/gd", time.Hour)
+		time.Sleep(time.Minute)
+
+		first.Store(broken)
+		second.Store(broken)
+		g.Wipe()
+		away.start()
+		time.Sleep(10 * time.Minute)
+		away.waitServes("app/web:1", digest)
+		must(t, away.checkGone("app/web:old"))
+		hq.waitSiteState(away.name, "synced")
+	})
+}

@@ -43,7 +43,7 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record, freez
 	return true, dr.refillWith(ctx, record, former)
 }
 
-// mayHaveMissedDelivery reports whether another member may have put a newer image than former into a shared registry.
+// mayHaveMissedDelivery reports whether another member may have replaced or removed former in a shared registry.
 // That is possible if the group was to serve another image when the freeze began.
 func (dr *Deliverer) mayHaveMissedDelivery(record *catalogv1.Record, freeze *catalogv1.Freeze, former refs.FrozenImage) bool {
 	if former.Wanted == nil || !dr.Desired.IsStorageShared() {
@@ -71,6 +71,9 @@ func (dr *Deliverer) formerOfAllMembers(
 	stored, err = dr.Refs.Stored(ref)
 	if err != nil {
 		return refs.FrozenImage{}, err
+	}
+	if stored.Base == "" {
+		return refs.FrozenImage{}, fmt.Errorf("%w: another member has removed the tag before the freeze", causes.ErrChanged)
 	}
 	return dr.Refs.FrozenImage(record, stored)
 }

@@ -179,8 +179,16 @@ func (t *Table) NoteShared(record *catalogv1.Record, observed string) error {
 // NoteRemembered is like NoteShared, for a tag that the registry has lost. remembered has the bases of the other members.
 // The error wraps causes.ErrFrozenLost if it can't be determined which image is the newest.
 func (t *Table) NoteRemembered(record *catalogv1.Record, freeze *catalogv1.Freeze, st Stored, remembered []string) error {
+	snap := t.deps.Desired.Catalog()
+
+	// If the group was to have no such tag at the freeze, a member without a base has seen its removal.
+	served, known := t.deps.Desired.ServedAtFreeze(snap, freeze, record)
+	if known && served == "" && slices.Contains(remembered, "") {
+		return t.setSharedBase(record, st, "", st.At)
+	}
+
 	// Pushes during the freeze change the order of the record's history, and drop its older images.
-	atFreeze, _ := t.deps.Desired.Catalog().AtFreeze(freeze, record)
+	atFreeze, _ := snap.AtFreeze(freeze, record)
 	newestFirst := t.imagesOf(cmp.Or(atFreeze, record))
 
 	remembered = append(slices.Clone(remembered), st.Base)
@@ -207,8 +215,8 @@ func (t *Table) imagesOf(record *catalogv1.Record) []string {
 	return append([]string{wanted.GetTarget().GetDigest()}, wanted.GetHistory()...)
 }
 
-// setSharedBase stores as the base an image that another member has delivered. The stored revision stays, so the
-// record still counts as new. But it must not be 0, or the tag would look older than the agent.
+// setSharedBase stores as the base an image that another member has delivered, or "" for its removal of the tag. The
+// stored revision stays, so the record still counts as new. But it must not be 0, or the tag would look older than the agent.
 func (t *Table) setSharedBase(record *catalogv1.Record, st Stored, digest string, at time.Time) error {
 	delivered := &catalogv1.Record{
 		Repository: record.GetRepository(),
