@@ -49,7 +49,8 @@ delivers one of them. The other one is kept and listed here until you resolve th
 	return cmd
 }
 
-// keepNone is the value of --keep with which a deleted tag stays deleted.
+// keepNone is the value of --keep with which a deleted tag stays deleted. It is sent as it is, so that an older
+// agent refuses it. Such an agent would answer an empty value by publishing the deleted image again.
 const keepNone = "none"
 
 func (a *app) settleCommand() *cobra.Command {
@@ -69,9 +70,7 @@ If the tag is deleted and should stay so, use --keep none.`,
 			if err != nil {
 				return err
 			}
-			if keep == keepNone {
-				keep = ""
-			} else if !registry.ValidDigest(keep) {
+			if keep != keepNone && !registry.ValidDigest(keep) {
 				return wrongUsage(fmt.Sprintf("--keep %q is not a digest (sha256: and 64 hexadecimal digits)", keep), "To list the digests, run: fanoutctl conflicts")
 			}
 

@@ -17,7 +17,11 @@ func TestConflicts(t *testing.T) {
 	server := onSocket(t, &fake{
 		conflicts: func() (*adminv1.ConflictsResponse, error) { return list, nil },
 		settle: func(r *adminv1.SettleConflictRequest) (*adminv1.SettleConflictResponse, error) {
-			return &adminv1.SettleConflictResponse{Ref: r.GetRef(), Digest: r.GetKeep(), Revision: 9, Settled: 1}, nil
+			if r.GetKeep() == "" {
+				t.Error("an older agent would publish the deleted image again")
+			}
+			digest := strings.TrimPrefix(r.GetKeep(), keepNone)
+			return &adminv1.SettleConflictResponse{Ref: r.GetRef(), Digest: digest, Revision: 9, Settled: 1}, nil
 		},
 	})
 	if r := runCtl(t, "--server", server, "conflicts"); r.code != 0 || r.out != "No conflicts.\n" {

@@ -201,7 +201,7 @@ func TestConflictOverADeletedTag(t *testing.T) {
 		m.b.start()
 		eventually(t, "the conflict is listed", func() error { return m.a.checkConflictLoser(lost) })
 
-		keepNone := &adminv1.SettleConflictRequest{Ref: ref}
+		keepNone := &adminv1.SettleConflictRequest{Ref: ref, Keep: "none"}
 		_, err := m.a.admin.SettleConflict(t.Context(), keepNone)
 		must(t, checkContains(fmt.Sprint(err), "InvalidArgument", "unpublish it first", lost))
 

@@ -136,7 +136,8 @@ func (s *RecordHandlers) trySettle(
 	conflicts := slices.Collect(snap.Conflicts(ref))
 	stored, hasRecord := snap.Get(ref)
 	isDeleted := !hasRecord || catalog.Tombstone(stored)
-	if isDeleted && len(conflicts) > 0 && req.GetKeep() == "" {
+	keepsNone := req.GetKeep() == "" || req.GetKeep() == "none"
+	if isDeleted && len(conflicts) > 0 && keepsNone {
 		return s.keepDeletion(ctx, ref, stored.GetRevision(), conflicts, actor)
 	}
 
@@ -164,7 +165,7 @@ func (s *RecordHandlers) trySettle(
 	keep := req.GetKeep()
 	loserSite, isLoser := siteOfLoser(conflicts, keep)
 	switch {
-	case keep == "":
+	case keepsNone:
 		return nil, status.Errorf(codes.InvalidArgument, "%s is not deleted: unpublish it first, or keep %s",
 			ref, describeChoices(served, conflicts, "" /* unavailable */))
 	case catalog.TagDigest(served) == keep:
