@@ -8,15 +8,25 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
+// prepareOutageForOthers returns a function after which the shared Harbor answers only its first member.
+func prepareOutageForOthers(t *testing.T, g *oneHarbor) (begin func()) {
+	broken := newHarbor(t, "broken")
+	broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
+	first := g.putProxyBefore(g.members[1])
+	second := g.putProxyBefore(g.members[2])
+
+	return func() {
+		first.Store(broken)
+		second.Store(broken)
+	}
+}
+
 // A member has missed a delivery to a shared Harbor, which is then frozen and wiped. Only that member can refill it.
 func TestFreeze_SharedRegistryIsRefilledByAMemberThatWasAway(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
 		hq, away := g.all["hq-a"], g.members[0]
-		broken := newHarbor(t, "broken")
-		broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
-		first := g.putProxyBefore(g.members[1])
-		second := g.putProxyBefore(g.members[2])
+		cutOffOthers := prepareOutageForOthers(t, g)
 
 		hq.waitDeliveredEverywhere("app/web:live", hq.push("app/web:live", image(100, 1)))
 		time.Sleep(time.Minute)
@@ -32,8 +42,7 @@ func TestFreeze_SharedRegistryIsRefilledByAMemberThatWasAway(t *testing.T) {
 			time.Sleep(5 * time.Second)
 		}
 
-		first.Store(broken)
-		second.Store(broken)
+		cutOffOthers()
 		g.Wipe()
 		away.start()
 		time.Sleep(10 * time.Minute)
@@ -46,10 +55,7 @@ func TestFreeze_SharedRegistryGetsNoDeletedTagBack(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
 		hq, away := g.all["hq-a"], g.members[0]
-		broken := newHarbor(t, "broken")
-		broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
-		first := g.putProxyBefore(g.members[1])
-		second := g.putProxyBefore(g.members[2])
+		cutOffOthers := prepareOutageForOthers(t, g)
 
 		// The other tag keeps the image available.
 		img := image(100, 1)
@@ -65,8 +71,7 @@ func TestFreeze_SharedRegistryGetsNoDeletedTagBack(t *testing.T) {
 		hq.freezeGroup("hq/gd", time.Hour)
 		time.Sleep(time.Minute)
 
-		first.Store(broken)
-		second.Store(broken)
+		cutOffOthers()
 		g.Wipe()
 		away.start()
 		time.Sleep(10 * time.Minute)
