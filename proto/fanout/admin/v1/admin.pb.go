@@ -6674,7 +6674,7 @@ type SettleConflictRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ref has the form REPOSITORY:TAG.
 	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
-	// keep is the digest that the ref should point to. If the tag is deleted and should stay so, it is empty.
+	// keep is the digest that the ref should point to. If the tag is deleted and should stay so, it is "none".
 	Keep          string `protobuf:"bytes,2,opt,name=keep,proto3" json:"keep,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
