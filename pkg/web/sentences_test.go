@@ -19,13 +19,14 @@ import (
 // events and reasons of rollouts, which don't.
 var spoken = []string{
 	"agent/internal/observe/overview/purge.go",
-	"catalog/rollout_advance.go", "catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
+	"catalog/rollout_advance.go", "catalog/rollout_fail.go",
+	"catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
 	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
 	"catalog/rollout_explain.go", "catalog/rules_level0.go",
 	"reconcile/merge.go", "tree/group_health.go", "agent/internal/observe/overview/unpublished.go",
 	"agent/internal/observe/overview/where.go", "agent/internal/api/admin/why.go", "view/unread.go",
 	"agent/internal/rollout/freeze_events.go", "agent/internal/rollout/freeze_exceptions.go", "agent/internal/rollout/missed_release.go",
-	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",
+	"agent/internal/rollout/observe.go", "agent/internal/rollout/observe_ref.go", "agent/internal/rollout/shadow.go",
 	"agent/internal/model/causes/releases.go",
 }
 
@@ -40,7 +41,8 @@ var failing = []string{
 
 // refusing are the sources of reasons why a group does not let in a member or a child.
 var refusing = []string{
-	"tree/attach_client.go", "tree/attach_server.go", "tree/demand.go", "tree/follow.go", "tree/feature_level.go", "tree/membership.go",
+	"tree/attach_client.go", "tree/attach_search.go", "tree/attach_server.go",
+	"tree/demand.go", "tree/follow.go", "tree/feature_level.go", "tree/membership.go",
 	"tree/newcomer.go", "tree/raft_dial.go", "tree/raft_listener.go", "tree/stream.go",
 }
 
