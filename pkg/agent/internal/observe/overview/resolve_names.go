@@ -580,7 +580,8 @@ func (n nameResolver) resolveAnyKind(text string) (string, error) {
 // cutKind splits a text such as site/gd-a into its kind and its name. kind is empty if the text begins with none.
 func cutKind(text string) (kind, name string) {
 	kind, name, hasSlash := strings.Cut(text, "/")
-	if hasSlash && (kind == "group" || kind == "site" || kind == "ref") {
+	isKind := kind == "group" || kind == "site" || kind == "ref"
+	if hasSlash && isKind {
 		return kind, name
 	}
 	return "", text
