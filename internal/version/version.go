@@ -9,7 +9,7 @@ import (
 
 // Number is the version of the source tree. Between two released versions, it is the number of the next one
 // with the suffix "-dev".
-const Number = "0.8.0-dev"
+const Number = "0.8.0"
 
 // Commit describes the Git commit from which a program is built. It is the zero value for a build without Git.
 type Commit struct {
