@@ -223,6 +223,8 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  distrusted, else                                   deliver
 //	  B ?, below                                         deliver
 //	  B ?, O −                                           deliver
+//	  B ?, HQ, publishable, not existing, O in the
+//	    record's history, pushed since this site saw T   publish
 //	  B ?, O in the record's history                     deliver    outdated
 //	  B ?, HQ, not publishable or existing               conflict
 //	  B ?, HQ, O before T                                deliver
@@ -495,10 +497,18 @@ func driftVerdict(setting string, repairAction Action, reason string) Verdict {
 func mergeBaseLost(in Input) Verdict {
 	theirs := in.Theirs
 	ours := in.Ours.Digest
+
+	// An earlier image is usually left over from a delivery that this site has forgotten, and that may be later than
+	// the push of Theirs. But no such delivery is later than the time at which this site saw Theirs.
+	isEarlierImage := slices.Contains(theirs.GetHistory(), ours)
+	isPushedAgain := isEarlierImage && in.wasPushedSinceSeen()
+
 	switch {
 	case ours == "":
 		return verdict(Deliver, "missing here")
-	case slices.Contains(theirs.GetHistory(), ours):
+	case isPushedAgain && in.PublishMatch && !in.Existing:
+		return verdict(Publish, "pushed here")
+	case isEarlierImage:
 		return verdict(Deliver, "an older version is here")
 	case !in.PublishMatch:
 		return verdict(Conflict, "set here, in a repository that is not published")
@@ -577,10 +587,15 @@ func latestPush(rec *catalogv1.Record) time.Time {
 //   - Ours was pushed after this site first saw Theirs. Both times come from the same clock.
 //   - Ours was pushed more than ClockBound after at.
 func (in Input) wasPushedAfter(at time.Time) bool {
-	if isKnownTime(in.PushedAt) && isKnownTime(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen) {
+	if in.wasPushedSinceSeen() {
 		return true
 	}
 	return isKnownTime(in.PushedAt) && isKnownTime(at) && in.PushedAt.Sub(at) > in.ClockBound
+}
+
+// wasPushedSinceSeen reports whether Ours was pushed after this site first saw Theirs.
+func (in Input) wasPushedSinceSeen() bool {
+	return isKnownTime(in.PushedAt) && isKnownTime(in.TheirsSeen) && in.PushedAt.After(in.TheirsSeen)
 }
 
 // wasPushedBefore reports whether Ours was certainly pushed before the time at. It allows for differences between

@@ -367,6 +367,15 @@ func TestMerge_Rows(t *testing.T) {
 				Theirs: record(true), PublishMatch: true}, reconcile.Publish},
 		{"own record, and the memory lost", reconcile.Input{
 			Ours: known("H"), Own: true, Theirs: record(false), PublishMatch: true}, reconcile.Deliver},
+		{"base lost, and an earlier image was pushed after theirs was known here", reconcile.Input{
+			Ours: known("H"), Theirs: record(false), PublishMatch: true, ClockBound: bound,
+			TheirsSeen: at(time.Hour), PushedAt: at(time.Hour + time.Second)}, reconcile.Publish},
+		{"the same, in a repository that is not published", reconcile.Input{
+			Ours: known("H"), Theirs: record(false), ClockBound: bound,
+			TheirsSeen: at(time.Hour), PushedAt: at(time.Hour + time.Second)}, reconcile.Deliver},
+		{"base lost, and an earlier image was put before theirs was known here", reconcile.Input{
+			Ours: known("H"), Theirs: record(false), PublishMatch: true, ClockBound: bound,
+			TheirsSeen: at(time.Hour), PushedAt: at(time.Hour - time.Second)}, reconcile.Deliver},
 		{"own record that has been seen, and moved on elsewhere",
 			reconcile.Input{Ours: known("B"), Base: known("B"), BaseRevision: 5, Own: true,
 				Theirs: record(false), PublishMatch: true}, reconcile.Deliver},

@@ -2,6 +2,8 @@ package history
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -23,7 +25,7 @@ import (
 func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) reconcile.Input {
 	snap := h.Desired.Catalog()
 	settings := snap.Settings()
-	pushedAt := h.Refs.LastPush(ref).TimeOf(observed)
+	lastPush := h.Refs.LastPush(ref)
 
 	// The merge compares the stored revisions with that of the record. So they count as 0 if they belong to
 	// another history of the catalog, or to a deletion that the catalog no longer remembers.
@@ -37,7 +39,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		IntentRevision: revisions.IntentRevision,
 		Theirs:         rec,
 		Drift:          reconcile.Drift{Changed: settings.GetDrift().GetChanged(), Deleted: settings.GetDrift().GetDeleted()},
-		PushedAt:       pushedAt,
+		PushedAt:       lastPush.TimeOf(observed),
 		TheirsSeen:     h.Refs.SeenAt(rec),
 		ClockBound:     causes.MaxClockDifference,
 		Own:            h.isFromThisRegistry(rec),
@@ -48,6 +50,13 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 	isPushGone := observed == "" || observed == st.Base
 	if st.Displaced && isPushGone {
 		in.Base = reconcile.Side{}
+	}
+
+	// The notification of a delivery that this site has forgotten may arrive late, with a time that is too late as well.
+	// That time must not turn the delivery into a new push.
+	isForgottenDelivery := !in.Base.Known && lastPush.ByAgent && slices.Contains(rec.GetHistory(), observed)
+	if isForgottenDelivery {
+		in.TheirsSeen = time.Time{}
 	}
 
 	// The history of a record lists the earlier digests of its tag, up to a limit. If it is full, older digests
