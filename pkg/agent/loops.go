@@ -114,6 +114,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if !a.member.WaitForCatalog(ctx) {
 		return
 	}
+	a.sharing.RecallName()
 
 	loops := []loop{a.follower.FollowCatalog, a.overview.RememberReplacedRecords}
 	// As in Agent.loops, the suspendable loops pause while headquarters is suspended.

@@ -110,6 +110,36 @@ func testOneHarborMemberIsDown(t *testing.T) {
 	c.publishAndRequireCopies("app/web:1", 1)
 }
 
+// No member that runs has the name of the storage in its store, and no probe finds the one that is down.
+func TestOneHarbor_NameIsLostWhileMemberIsDown(t *testing.T) {
+	inWorld(t, testOneHarborNameIsLostWhileMemberIsDown)
+}
+
+func testOneHarborNameIsLostWhileMemberIsDown(t *testing.T) {
+	g := besideOneHarbor(t, "hq")
+	a, b, c := g.members[0], g.members[1], g.members[2]
+	a.waitDeliveredEverywhere("app/web:1", a.push("app/web:1", image(200, 1)))
+	time.Sleep(time.Minute)
+
+	a.host.PowerOff()
+	a.kill()
+	for _, s := range []*site{b, c} {
+		s.stop()
+		s.damageFile("store/meta.db", "zeros")
+		s.supervised = true // so that it moves the damaged file aside
+	}
+	b.start()
+	c.start()
+	b.waitReady()
+	c.waitReady()
+	time.Sleep(time.Minute) // both have announced what they know
+
+	b.waitSharing("b", "a", "c")
+	c.waitSharing("c", "a", "b")
+	c.push("app/web:1", image(200, 1))
+	c.publishAndRequireCopies("app/web:1", 1)
+}
+
 // A member that has no account yet can't be asked. publish does not wait for a second copy there, and no rollout fails.
 func TestOneHarbor_MemberWithoutAccount(t *testing.T) { inWorld(t, testOneHarborMemberWithoutAccount) }
 

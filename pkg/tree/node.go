@@ -121,9 +121,8 @@ type Node struct {
 	stored   atomic.Pointer[storedServers]
 	storedMu sync.Mutex
 
-	// shared is the name of the storage that this site's registry shares with others, from the last call of
-	// SetShared. It is nil if Config.Shared applies.
-	shared atomic.Pointer[string]
+	// shared is the result of the last call of SetShared or KeepShared. It is nil if Config.Shared applies.
+	shared atomic.Pointer[sharedStorage]
 	// externalURL is the argument of the last call of SetExternalURL. It is nil before the first call.
 	externalURL atomic.Pointer[string]
 	// checksums are the checksums of this member's catalog for the leader's last request, with which the

@@ -82,7 +82,7 @@ func (n *Node) Roster() Roster {
 	r.Root, _ = n.leaderSite()
 	r.RootAddr = n.leaderAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
-	r.Sharing = sharingPeers(current, n.sharedName())
+	r.Sharing = sharingPeers(current, n.storage().name)
 	r.Senders = current.GetSenders()
 	return r
 }
@@ -96,13 +96,26 @@ func (n *Node) currentRoster() *treev1.Roster {
 	return n.lastRoster.Load()
 }
 
+// sharedStorage is what a member announces about the storage that its registry shares with others.
+type sharedStorage struct {
+	// name is empty if the registry has its own storage, or if isUnknown is true.
+	name      string
+	isUnknown bool
+}
+
 // SetShared sets the name of the storage that this site's registry shares with others, in place of
 // Config.Shared, and announces it to the group.
-func (n *Node) SetShared(name string) {
-	if name == n.sharedName() {
+func (n *Node) SetShared(name string) { n.setStorage(sharedStorage{name: name}) }
+
+// KeepShared announces that this site does not know the name of its storage. The catalog then keeps the name that
+// the site has announced earlier, until the next call of SetShared.
+func (n *Node) KeepShared() { n.setStorage(sharedStorage{isUnknown: true}) }
+
+func (n *Node) setStorage(storage sharedStorage) {
+	if storage == n.storage() {
 		return
 	}
-	n.shared.Store(&name)
+	n.shared.Store(&storage)
 	n.announceMember()
 }
 
@@ -131,13 +144,12 @@ func (n *Node) announceMember() {
 	}
 }
 
-// sharedName returns the name of the storage that this site's registry shares with others, or "" if it has its
-// own.
-func (n *Node) sharedName() string {
-	if name := n.shared.Load(); name != nil {
-		return *name
+// storage returns what this site announces about the storage of its registry.
+func (n *Node) storage() sharedStorage {
+	if storage := n.shared.Load(); storage != nil {
+		return *storage
 	}
-	return n.cfg.Shared
+	return sharedStorage{name: n.cfg.Shared}
 }
 
 // sharingPeers returns the members of a roster whose registries work (Well) and use the storage with the name
@@ -342,6 +354,7 @@ func (l *leadership) connectedMembers() []*catalogv1.Member {
 // member returns the description of this agent as a member of its group.
 func (n *Node) member() *catalogv1.Member {
 	limit, isConfigured := n.levelLimit()
+	storage := n.storage()
 	return &catalogv1.Member{
 		Site:          n.cfg.Site,
 		Incarnation:   n.cfg.Incarnation,
@@ -349,7 +362,8 @@ func (n *Node) member() *catalogv1.Member {
 		FabricAddress: n.cfg.FabricAdvertise,
 		RegistryType:  n.cfg.RegistryType,
 		Standby:       n.cfg.Standby,
-		Shared:        n.sharedName(),
+		Shared:        storage.name,
+		SharedUnknown: storage.isUnknown,
 		Level:         n.level,
 		RegistryUrls:  n.cfg.RegistryURLs,
 		ExternalUrl:   n.knownExternalURL(),

@@ -178,7 +178,7 @@ func (l *leadership) catalogUpdates(snap *catalog.Snapshot) []*catalogv1.Change 
 		stored[m.Site] = m
 	}
 	for _, m := range l.connectedMembers() {
-		m = keepExternalURL(m, stored[m.Site])
+		m = completeMember(m, stored[m.Site])
 		if !proto.Equal(stored[m.Site], m) && !snap.Member(m.Site).GetRemoved() {
 			changes = append(changes, &catalogv1.Change{
 				Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}})
@@ -206,18 +206,25 @@ func (n *Node) awaitsRestore(snap *catalog.Snapshot) bool {
 	return n.cfg.AwaitsRestore != nil && n.cfg.AwaitsRestore()
 }
 
-// keepExternalURL returns the announced member, with the stored external URL if the announcement lacks one and
-// the registry is the same. An agent announces no URL if it starts while its registry is down.
-func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
-	lacksURL := announced.GetExternalUrl() == "" && stored.GetExternalUrl() != ""
-	sameRegistry := announced.GetRegistryType() == stored.GetRegistryType() &&
+// completeMember returns the announced member, with the stored values for what the member does not know about its
+// registry. An agent announces no external URL if it starts while its registry is down. It does not know the name of
+// its storage if it has lost its data.
+func completeMember(announced, stored *catalogv1.Member) *catalogv1.Member {
+	m := proto.CloneOf(announced)
+	m.SharedUnknown = false
+
+	isSameRegistry := announced.GetRegistryType() == stored.GetRegistryType() &&
 		slices.Equal(announced.GetRegistryUrls(), stored.GetRegistryUrls())
-	if !lacksURL || !sameRegistry {
-		return announced
+	if !isSameRegistry {
+		return m
 	}
 
-	m := proto.CloneOf(announced)
-	m.ExternalUrl = stored.GetExternalUrl()
+	if announced.GetExternalUrl() == "" {
+		m.ExternalUrl = stored.GetExternalUrl()
+	}
+	if announced.GetSharedUnknown() {
+		m.Shared = stored.GetShared()
+	}
 	return m
 }
 

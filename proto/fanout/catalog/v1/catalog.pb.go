@@ -1502,6 +1502,9 @@ type Member struct {
 	// shared is a name that is common to all members whose registries share one storage and one database. It is empty
 	// if the registry has its own storage.
 	Shared string `protobuf:"bytes,7,opt,name=shared,proto3" json:"shared,omitempty"`
+	// shared_unknown means that the member has no record of that name, so that the leader keeps the one in the catalog.
+	// Only an older leader stores this field, as unknown data.
+	SharedUnknown bool `protobuf:"varint,11,opt,name=shared_unknown,json=sharedUnknown,proto3" json:"shared_unknown,omitempty"`
 	// level is the newest feature level that the agent supports. The value 0 is the level of fanout's first version.
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
 	// registry_urls are the addresses under which clients reach the member's registry, such as
@@ -1608,6 +1611,13 @@ func (x *Member) GetShared() string {
 		return x.Shared
 	}
 	return ""
+}
+
+func (x *Member) GetSharedUnknown() bool {
+	if x != nil {
+		return x.SharedUnknown
+	}
+	return false
 }
 
 func (x *Member) GetLevel() uint32 {
@@ -11020,7 +11030,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
 	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
-	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xed\x03\n" +
+	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\x94\x04\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12!\n" +
@@ -11030,7 +11040,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\aremoved\x18\x06 \x01(\bR\aremoved\x12:\n" +
 	"\n" +
 	"removed_at\x18\xdc\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tremovedAt\x12\x16\n" +
-	"\x06shared\x18\a \x01(\tR\x06shared\x12\x14\n" +
+	"\x06shared\x18\a \x01(\tR\x06shared\x12%\n" +
+	"\x0eshared_unknown\x18\v \x01(\bR\rsharedUnknown\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x12#\n" +
 	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\x12!\n" +
 	"\fexternal_url\x18\n" +

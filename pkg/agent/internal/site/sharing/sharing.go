@@ -14,7 +14,8 @@
 // Each member also announces the name in the group's catalog. The announced name may have a suffix for the
 // member's layout, which is its registry.names and subscribe.platforms. Two members that have no probe result
 // about each other count as sharing if their announced names are equal. So a restart or a network partition
-// changes nothing, and a new member also learns about a member that is down.
+// changes nothing, and a new member also learns about a member that is down. A member that has lost its store
+// takes its name back from the catalog.
 //
 // A member probes when it starts, when it learns of a new member, and when its registry may have been
 // replaced. The workers that handle refs wait for that probe. They do not wait for the retries that follow if
@@ -85,6 +86,8 @@ type Detector struct {
 	// name is the name of the storage, without the suffix for the layout. It is empty if this member shares
 	// its registry with no other member.
 	name string
+	// isNameUnknown is true from Open until RecallName, if neither the configuration nor the store has a name.
+	isNameUnknown bool
 	// results has the last result for each site. A member without an entry has not been asked yet.
 	results map[string]probeResult
 	// writeErr is the error of this member's registry in the last probe, or nil.
@@ -120,9 +123,24 @@ func Open(deps Deps) (*Detector, error) {
 	}
 	if d.Registry != nil {
 		d.name = cmp.Or(d.Config.Registry.Shared, d.storedName)
+		d.isNameUnknown = d.name == ""
 	}
 	d.announce()
 	return d, nil
+}
+
+// RecallName takes the name of the storage from the catalog, if Open has found none. The store may have been lost,
+// and no probe finds a member that is down. Call it when the member has its catalog, before any worker runs.
+func (d *Detector) RecallName() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.isNameUnknown {
+		return
+	}
+
+	d.name = desired.StorageWord(d.Node.Catalog().Member(d.Config.Site).GetShared())
+	d.isNameUnknown = false
+	d.announce()
 }
 
 // Check probes the members that have not been asked yet, or whose result is outdated. It does nothing if
@@ -300,7 +318,7 @@ func (d *Detector) recordResult(site string, result probeResult) {
 func (d *Detector) updateName() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.Config.Registry.Shared != "" || !d.Node.HasCatalog() {
+	if d.Config.Registry.Shared != "" || d.isNameUnknown || !d.Node.HasCatalog() {
 		return d.name
 	}
 
@@ -329,7 +347,11 @@ func (d *Detector) announce() {
 	}
 
 	d.Desired.SetSharing(sharing)
-	d.Node.SetShared(sharing.Name)
+	if d.isNameUnknown {
+		d.Node.KeepShared()
+	} else {
+		d.Node.SetShared(sharing.Name)
+	}
 }
 
 // storeName writes the name to the store if it has changed. After a failure, Run calls it again.
