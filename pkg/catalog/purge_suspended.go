@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/feature"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -97,6 +98,37 @@ func (e *edit) setSuspended(ref Ref, digests []string) {
 	rec := e.mutableRecord(ref)
 	rec.Lifecycle = proto.CloneOf(rec.Lifecycle)
 	rec.Lifecycle.PurgeSuspended = digests
+}
+
+// resumePurgesAfterChoice is called for a rollout that has ended. If the rollout has decided a tag after a restore, and has
+// replaced a purged image there, it can no longer be rolled back.
+//
+// An undecided tag keeps the images of the backup, and so suspends even a purge that had taken effect. Nobody knows that such a
+// purge needs to be repeated.
+func (e *edit) resumePurgesAfterChoice(rollout *catalogv1.Rollout) {
+	if rollout.Phase != RolloutSucceeded || e.machine.level < feature.SuspendedPurges {
+		return
+	}
+
+	var purged []Ref // The refs of the pins of the purged images.
+	for _, it := range rollout.Items {
+		rec := e.readRecord(itemRef(it))
+		if !slices.ContainsFunc(rec.GetReleases(), recovery.IsCandidate) {
+			continue
+		}
+
+		for _, image := range Content(rec) {
+			digest := image.Descriptor.GetDigest()
+			pin := PinRef(rec.Repository, digest)
+			if Purges(e.readRecord(pin), digest) && isPromotedOver(rec, digest) {
+				purged = append(purged, pin)
+			}
+		}
+	}
+
+	for _, pin := range purged {
+		e.preventReturn(pin.Repository, PinnedDigest(pin.Tag))
+	}
 }
 
 // suspendEarlierPurges marks the suspended purges that a lower feature level has stored, also in a restored catalog. It

@@ -108,6 +108,7 @@ func (e *edit) advance(rollout *catalogv1.Rollout, observed observation) {
 			}
 		}
 		e.afterEnd(rollout, covered)
+		e.resumePurgesAfterChoice(rollout)
 	case rollout.Phase != RolloutPaused && rollout.Phase != RolloutRollingBack:
 		rollout.Phase = a.phaseFromWave()
 		a.explainWhyNoGroupStarts()

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -134,6 +135,20 @@ func drawCommand(t *rapid.T) command {
 		Image:  rapid.SampledFrom(images).Draw(t, "image"),
 		Canary: rapid.SampledFrom(groups).Draw(t, "canary"),
 	}
+}
+
+// runAll carries out a list of commands, and returns the catalog before them and after each. A command is written as its verb,
+// and then those of its tag, image and canary that it needs.
+func (m *machine) runAll(commands string) []*catalog.Snapshot {
+	history := []*catalog.Snapshot{m.Snapshot()}
+	for text := range strings.SplitSeq(commands, ", ") {
+		words := append(strings.Fields(text), "", "")
+		if err := m.run(command{Verb: words[0], Tag: words[1], Image: words[2], Canary: words[3]}); err != nil {
+			m.t.Fatalf("%s: %v", text, err)
+		}
+		history = append(history, m.Snapshot())
+	}
+	return history
 }
 
 // run carries out a command, and returns its refusal.

@@ -1,14 +1,12 @@
 package lost
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// TestRestore_Cases has the rare histories that TestRestore_Property has found. A command is written as its verb, and
-// then those of its tag, image and canary that it needs.
+// TestRestore_Cases has the rare histories that TestRestore_Property has found.
 func TestRestore_Cases(t *testing.T) {
 	const north, south = "hq/north", "hq/south"
 	for _, c := range []struct {
@@ -108,14 +106,7 @@ func TestRestore_Cases(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)
-			history := []*catalog.Snapshot{m.Snapshot()}
-			for text := range strings.SplitSeq(c.commands, ", ") {
-				words := append(strings.Fields(text), "", "")
-				if err := m.run(command{Verb: words[0], Tag: words[1], Image: words[2], Canary: words[3]}); err != nil {
-					t.Fatalf("%s: %v", text, err)
-				}
-				history = append(history, m.Snapshot())
-			}
+			history := m.runAll(c.commands)
 
 			for _, partSize := range []int{1, 100} {
 				l := &loss{
@@ -136,5 +127,40 @@ func TestRestore_Cases(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The backup has an image under live, whose purge took effect later. A province that may still serve it is late.
+func TestRestore_ChoiceResumesPurge(t *testing.T) {
+	const north, south = "hq/north", "hq/south"
+	m := foundedMachine(t)
+	history := m.runAll("push live B, promote live A hq/south, advance live, advance live, advance live, purge-image - A, " +
+		"push live C, promote live D hq/south, advance live")
+	const backup, last = 6, 9
+	isPurged := func(snap *catalog.Snapshot) bool { return snap.Purged(repository, digestOf("A")) }
+	if isPurged(history[backup]) || !isPurged(history[last]) {
+		t.Fatal("the purge must take effect between the backup and the loss")
+	}
+
+	l := &loss{
+		t:        t,
+		history:  history,
+		backup:   backup,
+		reached:  map[string]int{north: backup, "hq/north/city": backup, south: last},
+		early:    []string{south},
+		late:     []string{north},
+		partSize: 100,
+	}
+	l.restore(m.now)
+	if isPurged(l.restored.Snapshot()) {
+		t.Fatal("the purge has taken the image of an undecided tag")
+	}
+
+	l.restored.runAll("promote live C hq/south, advance live, advance live, advance live")
+	if snap := l.restored.Snapshot(); !isPurged(snap) {
+		t.Errorf("the purge is still suspended: %v", recordOf(snap, "live"))
+	}
+	if err := l.restored.run(command{Verb: "rollback", Tag: "live"}); err == nil {
+		t.Error("a rollback has returned to the purged image")
 	}
 }
