@@ -52,6 +52,8 @@ type ref struct {
 	awaitsChoice bool
 	// ownChoices are the images that a restored record may give to headquarters, until somebody has chosen one.
 	ownChoices []string
+	// implied has the values that a restore may conclude from another province's record: see impliedValues.
+	implied map[*group]string
 
 	// reached is the index of the earliest value that each site may still show.
 	reached map[*site]int

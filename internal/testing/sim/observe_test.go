@@ -158,6 +158,9 @@ func (s *sim) isOrdered(f *ref, g *group, digest string) bool {
 	if slices.ContainsFunc(f.orders, func(o *order) bool { return o.allows(s, g, digest) }) {
 		return true
 	}
+	if implied, isImplied := f.implied[g]; f.restored && isImplied && digest == implied {
+		return true
+	}
 	for _, x := range slices.Backward(f.rollouts) {
 		// The result of a restore is predicted. No rollout explains another one.
 		if !f.restored && x.explains(f, g, digest) {

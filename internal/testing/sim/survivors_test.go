@@ -160,6 +160,7 @@ func (s *sim) predictRef(f *ref) {
 	choices := []string{f.valueAt(hq, s.backup.Position().GetRevision()), own}
 	s.loseChanges(f, hq, own)
 
+	f.implied = s.impliedValues(f, newest)
 	for _, g := range s.groups[1:] {
 		digest := f.valueAt(g, s.newestAbout(f, g))
 		if common, isCommon := s.commonValue(f); isCommon && s.isUnknownSubscriber(f, g) {
@@ -173,6 +174,26 @@ func (s *sim) predictRef(f *ref) {
 	if wasPromoted && newest != s.backup {
 		f.ownChoices = choices
 	}
+}
+
+// impliedValues returns what the newest surviving record has given to the groups that its last rollout had reached before the
+// backup. That record need not name them. So a province can miss a rollback, and still get it after the restore. If that
+// province answers first, it keeps what it knew. s.mu is held.
+func (s *sim) impliedValues(f *ref, newest *catalog.Snapshot) map[*group]string {
+	last := recovery.LastRollout(f.in(newest))
+	values := map[*group]string{}
+	for _, release := range f.in(s.backup).GetReleases() {
+		if last == nil || release.GetRollout() != last.GetRollout() {
+			continue
+		}
+
+		for _, g := range s.groups[1:] {
+			if slices.Contains(release.GetGroups(), g.path) {
+				values[g] = f.valueAt(g, newest.Position().GetRevision())
+			}
+		}
+	}
+	return values
 }
 
 // isUnknownSubscriber reports whether a group needs a ref although the surviving catalog of its province lacks it. The restore
