@@ -110,34 +110,38 @@ func testOneHarborMemberIsDown(t *testing.T) {
 	c.publishAndRequireCopies("app/web:1", 1)
 }
 
-// No member that runs has the name of the storage in its store, and no probe finds the one that is down.
-func TestOneHarbor_NameIsLostWhileMemberIsDown(t *testing.T) {
-	inWorld(t, testOneHarborNameIsLostWhileMemberIsDown)
+// A member loses its store with the name of the storage, and no probe finds the others, which are down. The witnesses keep the
+// group working.
+func TestOneHarbor_NameIsLostWhileOthersAreDown(t *testing.T) {
+	inWorld(t, testOneHarborNameIsLostWhileOthersAreDown)
 }
 
-func testOneHarborNameIsLostWhileMemberIsDown(t *testing.T) {
-	g := besideOneHarbor(t, "hq")
+func testOneHarborNameIsLostWhileOthersAreDown(t *testing.T) {
+	const ref = "app/web:1"
+	g := besideOneHarbor(t, "hq", spec{name: "v", group: "hq", extra: witness}, spec{name: "w", group: "hq", extra: witness})
 	a, b, c := g.members[0], g.members[1], g.members[2]
-	a.waitDeliveredEverywhere("app/web:1", a.push("app/web:1", image(200, 1)))
-	time.Sleep(time.Minute)
+	time.Sleep(time.Minute) // all have the name
+	b.kill()
+	c.kill()
+	time.Sleep(time.Minute) // the others have a leader
 
-	a.host.PowerOff()
+	// The second push follows so soon that only the shared registry shows their order.
+	a.push(ref, image(200, 1))
+	a.waitRecordState(ref, "live")
 	a.kill()
-	for _, s := range []*site{b, c} {
-		s.stop()
-		s.damageFile("store/meta.db", "zeros")
-		s.supervised = true // so that it moves the damaged file aside
-	}
-	b.start()
-	c.start()
-	b.waitReady()
-	c.waitReady()
-	time.Sleep(time.Minute) // both have announced what they know
+	newer := a.push(ref, image(200, 1))
 
+	b.damageFile("store/meta.db", "zeros")
+	b.supervised = true // so that it moves the damaged file aside
+	b.start()
+	b.waitReady()
+	time.Sleep(time.Minute) // it has decided about the tag
 	b.waitSharing("b", "a", "c")
-	c.waitSharing("c", "a", "b")
-	c.push("app/web:1", image(200, 1))
-	c.publishAndRequireCopies("app/web:1", 1)
+
+	a.start()
+	c.start()
+	a.waitReady()
+	a.waitDeliveredEverywhere(ref, newer)
 }
 
 // A member that has no account yet can't be asked. publish does not wait for a second copy there, and no rollout fails.
