@@ -30,6 +30,7 @@ leave_free() {
 
 # open_page runs "fanoutctl ui", loads its page as a browser would, and prints what the command has printed.
 open_page() {
+	: >page.log # grep may run before the background job has created the file
 	fanoutctl ui >page.log 2>&1 &
 	until address=$(grep -o 'http://[^ ]*' page.log); do
 		kill -0 $! || return
