@@ -104,7 +104,8 @@ const (
 	LimitPasswords = 12
 	// RevisionRanges makes a restored headquarters continue in a range of revisions that was never used.
 	RevisionRanges = 12
-	// RecoverWaves lets a restored rollout take back the groups that it has reached after the backup.
+	// RecoverWaves lets a restored rollout take back the groups that it has reached after the backup, and an undecided
+	// tag the time of its last promotion.
 	RecoverWaves = 12
 	// CheckAskedBy makes the reason of a failed check name the member that has sent its last request.
 	CheckAskedBy = 12

@@ -24,7 +24,7 @@ import (
 //
 //   - promotedAt is the start of the last rollout.
 //   - promotedForAllAt is the start of the last rollout that has become the base.
-//   - releasedAt is one of these two, depending on whether a group gets its image from the layer of a rollout.
+//   - ReleasedAt is one of these two, depending on whether a group gets its image from the layer of a rollout.
 
 // promotedAt returns when the last rollout of a tag started, or the zero time if there was none.
 func promotedAt(rec *catalogv1.Record) time.Time {
@@ -68,9 +68,9 @@ func promotedForAllAt(rec *catalogv1.Record) time.Time {
 	return promotedAt(rec)
 }
 
-// releasedAt is like promotedAt, but counts only the rollouts that have reached the given group, and were not
-// rolled back.
-func releasedAt(rec *catalogv1.Record, group string) time.Time {
+// ReleasedAt returns when the last rollout of a tag started that has reached the given group, and was not rolled back. It
+// returns the zero time if there was none.
+func ReleasedAt(rec *catalogv1.Record, group string) time.Time {
 	groupLayer := releaseOf(rec, group) // nil if the group serves the base
 	if groupLayer.GetRollout() != noRollout {
 		return promotedAt(rec) // The group gets its image from the layer of a rollout.
@@ -105,6 +105,15 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 	if e.machine.level >= feature.LiveImages {
 		setPromotion(rec, promotedAt(rec), promotedAt(rec))
+	}
+}
+
+// noteLostPromotion gives rec, the successor of stored, the time of a later promotion that a group has returned after a
+// restore. stored may be nil.
+func (e *edit) noteLostPromotion(rec, stored, returned *catalogv1.Record) {
+	at := returned.GetLifecycle().GetPromotedAt().AsTime()
+	if e.machine.level >= feature.RecoverWaves && at.After(rec.GetLifecycle().GetPromotedAt().AsTime()) {
+		setPromotion(rec, at, promotedForAllAt(stored))
 	}
 }
 
@@ -188,7 +197,7 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 			Name:     rec.Tag,
 			Image:    image,
 			Promoted: promotedAt(rec),
-			Released: releasedAt(rec, n.group),
+			Released: ReleasedAt(rec, n.group),
 			Moved:    len(knownDigests(rec)) > 1,
 			Pinned:   hasPin(rec, shortDigest(image), pinned),
 		}

@@ -236,6 +236,7 @@ func (e *edit) addCandidates(stored, returned *catalogv1.Record, decision *catal
 		return nil, err
 	}
 
+	e.noteLostPromotion(rec, stored, returned)
 	e.recordCandidateDecisions(stored, returned, decision)
 	e.records[ref] = rec
 	e.touched[ref] = true

@@ -128,7 +128,10 @@ type command struct {
 }
 
 func drawCommand(t *rapid.T) command {
-	verbs := []string{"push", "push", "promote", "promote", "advance", "advance", "advance", "rollback", "abort", "delete", "purge", "purge-image"}
+	verbs := []string{
+		"push", "push", "promote", "promote-all", "advance", "advance", "advance", "settle", "rollback", "abort",
+		"delete", "purge", "purge-image",
+	}
 	return command{
 		Verb:   rapid.SampledFrom(verbs).Draw(t, "verb"),
 		Tag:    rapid.SampledFrom(tags).Draw(t, "tag"),
@@ -169,8 +172,11 @@ func (m *machine) run(c command) error {
 	case "purge-image":
 		pin := catalog.PinRef(repository, digestOf(c.Image))
 		return m.unpublish(&catalogv1.Unpublish{Tag: pin.Tag, Purge: true, Target: descriptorOf(c.Image)})
-	case "promote":
+	case "promote", "promote-all":
 		return m.promote(c)
+	case "settle":
+		m.now = m.now.Add(catalog.SettleAfter)
+		return m.advance(m.lastRollout(c.Tag))
 	case "advance":
 		return m.advance(m.lastRollout(c.Tag))
 	}
@@ -185,7 +191,7 @@ func (m *machine) unpublish(u *catalogv1.Unpublish) error {
 	return m.apply(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: u}})
 }
 
-// promote starts a rollout in two waves.
+// promote starts a rollout in two waves. With promote-all, it is also meant for later groups, so its image can become the base.
 func (m *machine) promote(c command) error {
 	wave := func(name string, groups ...string) *catalogv1.Wave {
 		return &catalogv1.Wave{Name: name, Groups: groups, MaxConcurrent: 10, OnFailure: "pause", OnOffline: "skip"}
@@ -196,8 +202,11 @@ func (m *machine) promote(c command) error {
 	return m.apply(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{
 		DespiteRollback: "test",
 		Rollout: &catalogv1.Rollout{
-			Id:    fmt.Sprint("r", m.now.Unix()),
-			Plan:  &catalogv1.Plan{Waves: []*catalogv1.Wave{wave("canary", c.Canary), wave("rest", rest...)}},
+			Id: fmt.Sprint("r", m.now.Unix()),
+			Plan: &catalogv1.Plan{
+				Waves:     []*catalogv1.Wave{wave("canary", c.Canary), wave("rest", rest...)},
+				AllGroups: c.Verb == "promote-all",
+			},
 			Items: []*catalogv1.RolloutItem{{Repository: repository, Tag: c.Tag, Target: descriptorOf(c.Image)}},
 		},
 	}}})

@@ -78,7 +78,7 @@ func (n *newest) answerLate(
 	shown := n.newsFor(snap, current, groups)
 	switch {
 	case len(shown) == 0:
-		return cmp.Or(n.addReached(snap), n.addPromotion(history, current), n.confirm(history, current))
+		return cmp.Or(n.addReached(snap), n.addPromotion(snap, current, groups), n.confirm(history, current))
 	case n.continuesRollout(snap, shown):
 		return n.addReached(snap)
 	case !n.canBeUndecided(snap):
@@ -95,6 +95,7 @@ func (n *newest) answerLate(
 
 	digest := agreed.GetTarget().GetDigest()
 	change := n.takeBack(history, digest, []string{tree.Headquarters})
+	mergePromotion(change.Record, current) // Another child may have returned a later record.
 	if len(push) > 0 && push[0].GetTarget().GetDigest() != digest {
 		change.Record.Releases = push
 	}
@@ -114,19 +115,66 @@ func commonCandidate(candidates []*catalogv1.Release, groups []*catalogv1.Group)
 
 // addPromotion takes back a promotion that has moved no tag, such as that of a version to its own tag. It still keeps the image
 // from subscribe.keep. addPromotion returns nil if the child knows of no such promotion that the record lacks.
-func (n *newest) addPromotion(history recovery.History, current *catalogv1.Record) *catalogv1.TakeBack {
+//
+// The promotion returns without its rollout, so it counts for all groups, and it ends the rollouts of the record.
+func (n *newest) addPromotion(snap *catalog.Snapshot, current *catalogv1.Record, groups []*catalogv1.Group) *catalogv1.TakeBack {
 	digest := catalog.TagDigest(current)
-	hasSameImage := catalog.TagDigest(n.record) == digest && hasOnlyImage(n.record, digest)
-	wasPromoted := len(current.GetReleases()) > 0 || current.GetLifecycle().GetPromotedAt() != nil
-	if !hasSameImage || wasPromoted || n.record.GetLifecycle().GetPromotedAt() == nil {
+	hasSameImage := catalog.TagDigest(n.record) == digest && hasOnlyImage(n.record, digest) && hasOnlyImage(current, digest)
+	if !hasSameImage || !n.hasLostPromotion(current, groups) {
 		return nil
 	}
-	promotion := flatten(n.record, digest, nil).GetLifecycle()
-	rec := proto.CloneOf(current)
+
+	// A rollout stays unless the child has seen its end. What people have decided since the restore stays, too.
+	history := recovery.HistoryOf(snap)
+	isActive := snap.ActiveRollout(catalog.RefOf(current)) != nil
+	keepsRollout := isActive && (hasSameRollout(current, n.record) || isDecidedAnew(history, current))
+	if keepsRollout || n.isRolledBackSince(history, current, digest) {
+		return nil
+	}
+
+	rec := flatten(current, digest, nil)
+	mergePromotion(rec, n.record)
+	return &catalogv1.TakeBack{Record: rec, Decided: n.laterDecision(history, current, digest)}
+}
+
+// mergePromotion gives a flattened record the times of promotion of another record of its image, if those are later.
+func mergePromotion(rec, other *catalogv1.Record) {
+	promotion := flatten(other, catalog.TagDigest(rec), nil).GetLifecycle()
+	if promotion.GetPromotedAt() == nil {
+		return
+	}
+
 	rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
-	rec.Lifecycle.PromotedAt = promotion.PromotedAt
-	rec.Lifecycle.PromotedForAllAt = promotion.PromotedForAllAt
-	return &catalogv1.TakeBack{Record: rec, Decided: history.DecisionFor(current, digest)}
+	rec.Lifecycle.PromotedAt = later(rec.Lifecycle.PromotedAt, promotion.PromotedAt)
+	rec.Lifecycle.PromotedForAllAt = later(rec.Lifecycle.PromotedForAllAt, promotion.PromotedForAllAt)
+}
+
+// hasLostPromotion reports whether the record has the first promotion of its tag, or a later one than current for some group.
+func (n *newest) hasLostPromotion(current *catalogv1.Record, groups []*catalogv1.Group) bool {
+	if n.record.GetLifecycle().GetPromotedAt() == nil {
+		return false
+	}
+	if current.GetLifecycle().GetPromotedAt() == nil {
+		return true
+	}
+
+	return slices.ContainsFunc(groups, func(g *catalogv1.Group) bool {
+		return catalog.ReleasedAt(n.record, g.GetPath()).After(catalog.ReleasedAt(current, g.GetPath()))
+	})
+}
+
+// isRolledBackSince reports whether the restored headquarters has rolled back an image of the record.
+func (n *newest) isRolledBackSince(history recovery.History, current *catalogv1.Record, digest string) bool {
+	rollback := recovery.Find(current.GetLifecycle().GetWithdrawn(), digest)
+	return history.Compare(rollback, ChangeOf(n.record)) > 0
+}
+
+// later returns the later of two times. Each may be nil, which is the earliest.
+func later(a, b *timestamppb.Timestamp) *timestamppb.Timestamp {
+	if b.AsTime().After(a.AsTime()) {
+		return b
+	}
+	return a
 }
 
 // confirm notes that an image was chosen again after the backup, or that a tag was deleted again. What another child
@@ -185,9 +233,8 @@ func (n *newest) newsFor(snap *catalog.Snapshot, current *catalogv1.Record, grou
 		}
 
 		digest := catalog.ShownBy(n.record, path)
-		rollback := recovery.Find(current.GetLifecycle().GetWithdrawn(), digest)
-		if history.Compare(rollback, ChangeOf(n.record)) > 0 {
-			continue // it was rolled back since the restore
+		if n.isRolledBackSince(history, current, digest) {
+			continue
 		}
 
 		isCandidate := slices.ContainsFunc(candidatesOf(current), func(l *catalogv1.Release) bool {

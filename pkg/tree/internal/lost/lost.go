@@ -120,6 +120,11 @@ func (r Records) Decide(snap *catalog.Snapshot, tree Tree) (changes []*catalogv1
 		if change.Undecided {
 			undecided = append(undecided, Describe(snap, change.Record))
 		}
+
+		// A rollout that stays may have reached further groups, although it has moved no tag there.
+		if reached := n.addReached(snap); reached != nil && change.KeepRollouts {
+			changes = append(changes, reached)
+		}
 	}
 
 	slices.SortStableFunc(changes, func(x, y *catalogv1.TakeBack) int { return cmp.Compare(x.Record.Revision, y.Record.Revision) })
@@ -174,6 +179,13 @@ func (n *newest) takeBack(history recovery.History, digest string, pushedTo []st
 // then keeps that.
 func (n *newest) decision(digest string) *catalogv1.Decision {
 	return &catalogv1.Decision{Digest: digest, Epoch: ChangeOf(n.record).Epoch, Revision: n.record.GetRevision() - 1}
+}
+
+// laterDecision is like decision, but returns that of the current record if it is later. Another child may have returned a
+// later record, or a person may have chosen the image again.
+func (n *newest) laterDecision(history recovery.History, current *catalogv1.Record, digest string) *catalogv1.Decision {
+	decisions := []*catalogv1.Decision{n.decision(digest), history.DecisionFor(current, digest)}
+	return slices.MaxFunc(decisions, history.Compare)
 }
 
 func (r Records) bringsPurged(snap *catalog.Snapshot, n *newest, change *catalogv1.TakeBack) bool {
@@ -290,10 +302,15 @@ func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest strin
 	if base := catalog.TagDigest(n.record); base == catalog.ShownBy(restored, group) && hasOnlyImage(n.record, base) {
 		return base, true // such a rollout still makes the tag live, which the backup does not know
 	}
-	hadReached := slices.ContainsFunc(restored.GetReleases(), func(l *catalogv1.Release) bool {
-		return l.GetRollout() == top.GetRollout() && slices.Contains(l.GetGroups(), group)
-	})
+	hadReached := isNamedBy(restored, top.GetRollout(), group)
 	return top.GetTarget().GetDigest(), hadReached && len(top.GetGroups()) > 0
+}
+
+// isNamedBy reports whether the release of a rollout in a record names a group.
+func isNamedBy(rec *catalogv1.Record, rollout, group string) bool {
+	return slices.ContainsFunc(rec.GetReleases(), func(l *catalogv1.Release) bool {
+		return l.GetRollout() == rollout && slices.Contains(l.GetGroups(), group)
+	})
 }
 
 // hasSameRollout reports whether two records end with the same rollout. Otherwise a group that has not answered may

@@ -103,6 +103,38 @@ func TestRestore_Cases(t *testing.T) {
 				"promote live A hq/south, advance live",
 			backup: 0, north: 7, city: 1, south: 7, early: []string{north, south}, late: []string{"hq/north/city"},
 		},
+		{
+			name:     "a rollout that moves no tag has reached further groups",
+			commands: "push live A, promote live A hq/north, advance live, advance live, advance live",
+			backup:   3, north: 5, city: 5, south: 5, early: []string{north, south},
+		},
+		{
+			name:     "late answers name these groups",
+			commands: "push live A, promote live A hq/north, advance live, advance live, advance live",
+			backup:   3, north: 5, city: 5, south: 5, late: []string{north, south},
+		},
+		{
+			name:     "that rollout has become final, and the answers are late",
+			commands: "push live A, promote-all live A hq/north, advance live, advance live, advance live, settle live",
+			backup:   3, north: 6, city: 6, south: 6, late: []string{north, south},
+		},
+		{
+			name:     "a late answer from before a promotion settles its tag",
+			commands: "push live A, promote live A hq/south, advance live, advance live",
+			backup:   0, north: 4, city: 4, south: 1, early: []string{north}, late: []string{south},
+		},
+		{
+			name: "a tag is undecided after its second promotion",
+			commands: "promote live A hq/north, advance live, advance live, abort live, " +
+				"promote live A hq/north, advance live",
+			backup: 1, north: 6, city: 6, south: 4, early: []string{north}, late: []string{south},
+		},
+		{
+			name: "a purged tag was pushed and promoted again, and a later answer knows only the purge",
+			commands: "purge-image - A, push next A, promote live A hq/south, purge next, rollback live, " +
+				"push next A, promote next A hq/north",
+			backup: 2, north: 7, city: 2, south: 4, late: []string{north, south}, newSubscriber: south,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := foundedMachine(t)
@@ -162,5 +194,26 @@ func TestRestore_ChoiceResumesPurge(t *testing.T) {
 	}
 	if err := l.restored.run(command{Verb: "rollback", Tag: "live"}); err == nil {
 		t.Error("a rollback has returned to the purged image")
+	}
+}
+
+// A version is promoted to its own tag. People decide about it again before the provinces return the end of that rollout.
+func TestRestore_LatePromotionKeepsDecision(t *testing.T) {
+	for _, commands := range []string{"rollback live", "abort live, promote live A hq/north"} {
+		t.Run(commands, func(t *testing.T) {
+			m := foundedMachine(t)
+			history := m.runAll("push live A, promote-all live A hq/north, advance live, advance live, advance live, settle live")
+
+			l := &loss{t: t, history: history, backup: 3, reached: map[string]int{"hq/south": 6}, partSize: 100}
+			l.load(m.now)
+			l.finish()
+			l.restored.runAll(commands)
+			before := recordOf(l.restored.Snapshot(), "live")
+
+			l.answerLate(NewRecords(), "hq/south", provinces)
+			if after := recordOf(l.restored.Snapshot(), "live"); after.GetRevision() != before.GetRevision() {
+				t.Errorf("the answer has changed %v to %v", before, after)
+			}
+		})
 	}
 }

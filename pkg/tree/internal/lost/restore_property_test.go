@@ -19,6 +19,7 @@ import (
 //
 //   - A site moves a tag only to an image that its group was given, and never behind what its province has returned.
 //   - In the end, each group gets what the newest surviving record says about it, or a person is told.
+//   - A version that was released to a group stays so, or subscribe.keep would remove it.
 //   - The newest state's purges are in effect, and no other image is purged.
 func TestRestore_Property(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -121,6 +122,7 @@ func (l *loss) restore(lostAt time.Time) {
 	}
 
 	l.checkTags()
+	l.checkReleases()
 	l.checkPurges()
 }
 
@@ -323,6 +325,53 @@ func (l *loss) checkTags() {
 			}
 		}
 	}
+}
+
+// checkReleases checks that subscribe.keep knows the last promotion that has reached each group. That matters only for
+// a tag that has never moved, since any other tag is a channel.
+func (l *loss) checkReleases() {
+	for _, tag := range tags {
+		rec := recordOf(l.restored.Snapshot(), tag)
+		if recovery.IsUndecided(rec) || l.hasMoved(tag) {
+			continue
+		}
+
+		for _, group := range groups {
+			state := l.newestAbout(group, tag)
+			want := l.promoted(state, group, tag)
+			isCurrent := want.Equal(l.promoted(l.newest(), group, tag))
+			isServed := l.given(l.newest(), group, tag) != "" && catalog.ShownBy(rec, group) != ""
+
+			if got := catalog.ReleasedAt(rec, group); isCurrent && isServed && got.Before(want) {
+				l.t.Fatalf("%s was released to %s at %v in state %d, but now at %v", tag, group, want, state, got)
+			}
+		}
+	}
+}
+
+// promoted returns the start of the last rollout that has reached a group in a state, or the zero time.
+func (l *loss) promoted(state int, group, tag string) time.Time {
+	snap := l.history[state]
+	rec := recordOf(snap, tag)
+	for _, release := range slices.Backward(rec.GetReleases()) {
+		if slices.Contains(release.GetGroups(), group) && release.GetRollout() != "" {
+			return snap.Rollout(release.GetRollout()).GetStarted().AsTime()
+		}
+	}
+	return catalog.ReleasedAt(rec, group)
+}
+
+// hasMoved reports whether a tag has had several images in the states that may have survived.
+func (l *loss) hasMoved(tag string) bool {
+	digests := map[string]bool{}
+	for _, snap := range l.history[:l.newest()+1] {
+		if rec := recordOf(snap, tag); rec != nil {
+			for _, image := range catalog.Content(rec) {
+				digests[image.Descriptor.GetDigest()] = true
+			}
+		}
+	}
+	return len(digests) > 1
 }
 
 // checkNotDeleted checks that a group loses a tag only if the tag was deleted, or one of its images was purged.

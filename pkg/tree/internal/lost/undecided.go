@@ -42,8 +42,9 @@ func (n *newest) continuesRollout(snap *catalog.Snapshot, shown []*treev1.ShownI
 }
 
 // addReached returns the change that gives the image of a restored rollout to the groups that it has reached after the
-// backup. Without it, a city that was away would get the image that the rollout has replaced there. The result is nil
-// if there are no such groups.
+// backup. Without it, a city that was away would get the image that the rollout has replaced there. A group counts even
+// if it had that image before, since the rollout also keeps the image from subscribe.keep. The result is nil if there are
+// no such groups.
 func (n *newest) addReached(snap *catalog.Snapshot) *catalogv1.TakeBack {
 	ref := catalog.RefOf(n.record)
 	last := recovery.LastRollout(n.record)
@@ -52,17 +53,14 @@ func (n *newest) addReached(snap *catalog.Snapshot) *catalogv1.TakeBack {
 	}
 
 	current, _ := snap.Get(ref)
-	release := last.GetTarget().GetDigest()
-	hasRelease := func(group string) bool { return catalog.ShownBy(current, group) == release }
-	reached := slices.DeleteFunc(slices.Clone(n.releasedTo[last.GetRollout()]), hasRelease)
+	isNamed := func(group string) bool { return isNamedBy(current, last.GetRollout(), group) }
+	reached := slices.DeleteFunc(slices.Clone(n.releasedTo[last.GetRollout()]), isNamed)
 	if len(reached) == 0 {
 		return nil
 	}
 
-	// Another child may have returned a later record, or a person has resumed the rollout.
-	history := recovery.HistoryOf(snap)
-	decisions := []*catalogv1.Decision{n.decision(release), history.DecisionFor(current, release)}
-	return &catalogv1.TakeBack{Record: current, Decided: slices.MaxFunc(decisions, history.Compare), Reached: reached}
+	decided := n.laterDecision(recovery.HistoryOf(snap), current, last.GetTarget().GetDigest())
+	return &catalogv1.TakeBack{Record: current, Decided: decided, Reached: reached}
 }
 
 // candidates adds what some groups show to earlier candidates. The image of the last rollout is one even without a group,
