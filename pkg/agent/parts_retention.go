@@ -22,6 +22,8 @@ func (a *Agent) buildRetention() error {
 		Changed:   a.reportDue,
 		Events:    a.Events,
 		Logger:    a.Logger,
+
+		IsStorageShared: a.desired.IsStorageShared,
 	}
 
 	a.leftovers = &leftovers.Tracker{

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -285,6 +286,32 @@ func testOneHarborOneMemberIsCutOff(t *testing.T) {
 			return fmt.Errorf("these have one: %v", marked)
 		}
 		return nil
+	})
+}
+
+// One member is cut off from the others while a push ends a purge. It must not delete the image that they deliver again.
+func TestOneHarbor_PurgeEndsWhileMemberIsCutOff(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
+		hq, a, b, c := g.all["hq-a"], g.members[0], g.members[1], g.members[2]
+		img := image(200, 1)
+		digest := hq.push("app/web:1", img)
+		hq.waitDeliveredEverywhere("app/web:1", digest)
+		hq.purge("app/web:1")
+		hq.waitRefStatus("app/web:1", c.name, purgeIs(view.PurgeAwaitsGC))
+
+		c.linkTo(a).Cut()
+		c.linkTo(b).Cut()
+		hq.push("app/web:1", img)
+		a.waitServes("app/web:1", digest)
+
+		// A purge is repeated at the interval of sweeps. The others would soon repair a deletion, so look often.
+		for range 3 * config.DefaultSweep / time.Second {
+			time.Sleep(time.Second)
+			if _, has := g.Content("app/web", digest); !has {
+				t.Fatal("the image was deleted")
+			}
+		}
 	})
 }
 

@@ -26,10 +26,12 @@ const (
 	// purged image. Harbor does not collect a blob within two hours after a request for it. So the requests
 	// must be rare, and must not come at the same time each day.
 	externalBlobCheckInterval = 7 * time.Hour
+	// syncTimeout bounds the wait for the leader in checkStillPurged.
+	syncTimeout = 5 * time.Second
 )
 
-// errBusy means that a transfer still writes the image, or that the catalog has just changed. The removal is
-// tried again later.
+// errBusy means that a transfer still writes the image, or that the catalog has just changed or may be outdated. The
+// removal is tried again later.
 var errBusy = errors.New("the image is in use")
 
 // errNotDeleted means that the registry still has a manifest after it has accepted its deletion.
@@ -216,10 +218,7 @@ func (rm *removal) removeAll(ctx context.Context, present bool) error {
 
 	needed, err := rm.dropCached()
 	if rm.Registry != nil {
-		deleteErr := rm.deleteManifests(ctx)
-		// Release removes the image's hold, a tag that keeps the registry from collecting it.
-		releaseErr := rm.Registry.Releaser().Release(ctx, rm.repo, rm.digest)
-		err = errors.Join(deleteErr, releaseErr, err)
+		err = errors.Join(rm.removeFromRegistry(ctx), err)
 	}
 	if err != nil {
 		return err
@@ -240,6 +239,37 @@ func (rm *removal) removeAll(ctx context.Context, present bool) error {
 		return err
 	}
 	return rm.Store.WriteValue(rm.noteKey(), rm.note)
+}
+
+// removeFromRegistry deletes the image's manifests, and its hold.
+func (rm *removal) removeFromRegistry(ctx context.Context) error {
+	if rm.IsStorageShared() {
+		if err := rm.checkStillPurged(ctx); err != nil {
+			return err
+		}
+	}
+
+	deleteErr := rm.deleteManifests(ctx)
+	// Release removes the image's hold, a tag that keeps the registry from collecting it.
+	releaseErr := rm.Registry.Releaser().Release(ctx, rm.repo, rm.digest)
+	return errors.Join(deleteErr, releaseErr)
+}
+
+// checkStillPurged returns errBusy unless the group's newest catalog still orders the removal. A push may have ended the
+// purge, and another member may have delivered the image again. The check asks the leader, since a member that was cut off
+// does not know how far it is behind.
+func (rm *removal) checkStillPurged(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	if err := rm.Node.Sync(ctx); err != nil {
+		return fmt.Errorf("%w: %v", errBusy, err)
+	}
+
+	current, _ := rm.Node.Catalog().Get(catalog.RefOf(rm.rec))
+	if current.GetRevision() != rm.rec.GetRevision() || rm.isKept() {
+		return errBusy
+	}
+	return nil
 }
 
 // recordContents begins a new removal: it stores a fresh note that lists all manifests and blobs of the image

@@ -62,6 +62,8 @@ type Node interface {
 	Watch() (changed <-chan struct{}, stop func())
 	// CheckRecord returns an error if a record's signature does not verify.
 	CheckRecord(*catalogv1.Record) error
+	// Sync waits until the catalog has everything that the group has committed.
+	Sync(context.Context) error
 }
 
 // Purger carries out the purges in the catalog, and checks regularly that their images have not returned.
@@ -76,7 +78,10 @@ type Purger struct {
 	Queue    *queue.Queue
 
 	// Underway adds to digests the images that running deliveries are writing to a repository.
-	Underway  func(repo string, digests map[string]bool)
+	Underway func(repo string, digests map[string]bool)
+	// IsStorageShared reports whether other members of the group deliver to the same registry.
+	IsStorageShared func() bool
+
 	Explainer *causes.Explainer
 	// Changed is set when the site has something new to report.
 	Changed wait.Notifier

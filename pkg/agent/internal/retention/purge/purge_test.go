@@ -50,7 +50,7 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 		test(t, &site{t: t, node: node, queue: state.Queue, remote: remote, Purger: &Purger{
 			Config: state.Config, Env: host.Env(), Node: node, Registry: reg, Store: state.Store, Refs: state.Refs,
 			Queue: state.Queue, Underway: func(string, map[string]bool) {}, Explainer: state.Explainer(),
-			Changed: state.Report, Events: state.Events, Logger: state.Logger,
+			Changed: state.Report, Events: state.Events, Logger: state.Logger, IsStorageShared: func() bool { return false },
 		}})
 	})
 }

@@ -42,6 +42,7 @@ func (n *Node) IsRoot() bool                        { return !n.Follower }
 func (n *Node) Roster() tree.Roster                 { return tree.Roster{} }
 func (n *Node) Tunnels() []tree.Tunnel              { return nil }
 func (n *Node) Toward(string) (tree.Tunnel, bool)   { return tree.Tunnel{}, false }
+func (n *Node) Sync(context.Context) error          { return nil }
 func (n *Node) DiskTrouble() error                  { return nil }
 func (n *Node) CheckRecord(*catalogv1.Record) error { return n.BadSignature }
 
