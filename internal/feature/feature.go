@@ -107,6 +107,8 @@ const (
 	// RecoverWaves lets a restored rollout take back the groups that it has reached after the backup, and an undecided
 	// tag the time of its last promotion.
 	RecoverWaves = 12
+	// RecoverStagedPushes makes a staged push that a restore takes back count as made before the restore.
+	RecoverStagedPushes = 12
 	// CheckAskedBy makes the reason of a failed check name the member that has sent its last request.
 	CheckAskedBy = 12
 	// SuspendedPurges makes the record of a purge say whether another record still keeps its image.

@@ -153,8 +153,23 @@ func (m *Machine) takeBack(request *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	e.records[ref] = rec
 	e.touched[ref] = true                  // The record gets a new revision even if it is unchanged.
 	e.lostDigests = request.Record.History // These digests go into the record's history.
+	e.recordPushDecision(stored, returned, request.Decided)
 	e.recordDecision(ref, proto.CloneOf(request.Decided))
 	return e.commit(ref), nil
+}
+
+// recordPushDecision gives the decision to the staged push in returned, unless stored has that image. Otherwise the
+// push would count as made after the restore, and a rollout that replaces it would wait for its content, which may be lost.
+func (e *edit) recordPushDecision(stored, returned *catalogv1.Record, decision *catalogv1.Decision) {
+	i := layerIndex(returned, noRollout)
+	if i < 0 || e.machine.level < feature.RecoverStagedPushes {
+		return
+	}
+
+	digest := returned.Releases[i].Target.GetDigest()
+	if !slices.Contains(servedDigests(stored), digest) {
+		e.recordDecision(RefOf(returned), &catalogv1.Decision{Digest: digest, Epoch: decision.Epoch, Revision: decision.Revision})
+	}
 }
 
 // checkTakeBack checks that a request is valid and may replace stored, the current record of its ref or nil.

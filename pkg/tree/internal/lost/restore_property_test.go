@@ -123,6 +123,7 @@ func (l *loss) restore(lostAt time.Time) {
 
 	l.checkTags()
 	l.checkReleases()
+	l.checkRestored()
 	l.checkPurges()
 }
 
@@ -372,6 +373,19 @@ func (l *loss) hasMoved(tag string) bool {
 		}
 	}
 	return len(digests) > 1
+}
+
+// checkRestored checks that no image counts as chosen since the restore. A rollout would wait for such an image.
+func (l *loss) checkRestored() {
+	snap := l.restored.Snapshot()
+	for _, tag := range tags {
+		rec := recordOf(snap, tag)
+		for _, image := range catalog.Content(rec) {
+			if digest := image.Descriptor.GetDigest(); !recovery.HistoryOf(snap).IsRestored(rec, digest) {
+				l.t.Fatalf("%s counts as chosen for %s since the restore", nameOf(digest), tag)
+			}
+		}
+	}
 }
 
 // checkNotDeleted checks that a group loses a tag only if the tag was deleted, or one of its images was purged.
