@@ -264,7 +264,7 @@ func (n *newest) mayChangeOthers(current *catalogv1.Record, groups []*catalogv1.
 	if NamesGroups(n.record) && !hasOneImage {
 		release := recovery.LastRollout(n.record).GetTarget().GetDigest()
 		isRolledBack := recovery.Find(current.GetLifecycle().GetWithdrawn(), release) != nil
-		return !hasSameRollout(current, n.record) && !isRolledBack
+		return !hasSameRollout(current, n.record) && !isRolledBack && !n.isFlattenedIn(current)
 	}
 
 	// Any other record is the same for all groups.
@@ -272,6 +272,14 @@ func (n *newest) mayChangeOthers(current *catalogv1.Record, groups []*catalogv1.
 		return catalog.ShownBy(current, g.GetPath()) != catalog.ShownBy(n.record, g.GetPath())
 	}
 	return slices.ContainsFunc(groups, differsAt)
+}
+
+// isFlattenedIn reports whether current has the last promotion of the record, but no longer its releases. All groups have
+// then agreed on one image. A child repeats its answer if its connection ends before it has followed.
+func (n *newest) isFlattenedIn(current *catalogv1.Record) bool {
+	promotedAt := n.record.GetLifecycle().GetPromotedAt()
+	hasPromotion := promotedAt != nil && !promotedAt.AsTime().After(current.GetLifecycle().GetPromotedAt().AsTime())
+	return hasPromotion && !NamesGroups(current)
 }
 
 // wasChosenAfter reports whether somebody has pushed or promoted at the old headquarters after a time, which may be nil.

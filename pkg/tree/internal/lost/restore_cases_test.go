@@ -104,6 +104,11 @@ func TestRestore_Cases(t *testing.T) {
 			backup: 0, north: 7, city: 1, south: 7, early: []string{north, south}, late: []string{"hq/north/city"},
 		},
 		{
+			name:     "a late answer settles a tag, and is repeated",
+			commands: "push live A, promote live B hq/north, advance live, advance live, advance live",
+			backup:   1, north: 5, city: 5, south: 5, early: []string{north}, late: []string{south},
+		},
+		{
 			name:     "a rollout that moves no tag has reached further groups",
 			commands: "push live A, promote live A hq/north, advance live, advance live, advance live",
 			backup:   3, north: 5, city: 5, south: 5, early: []string{north, south},

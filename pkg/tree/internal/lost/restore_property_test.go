@@ -109,15 +109,22 @@ func (l *loss) restore(lostAt time.Time) {
 	l.finish()
 
 	following := slices.Clone(l.early)
+	for _, province := range l.early {
+		l.checkRepetition(returned, province, following)
+	}
 	l.follow(following)
 	for _, province := range l.late {
 		heard := append(slices.Clone(following), province)
 		for l.answerLate(returned, province, heard) {
 			l.t.Logf("%s attaches again", province)
 		}
+		l.checkRepetition(returned, province, heard)
 
 		following = heard
 		l.hasReported = append(l.hasReported, province)
+		for _, repeater := range heard {
+			l.checkRepetition(returned, repeater, heard)
+		}
 		l.follow(following)
 	}
 
@@ -142,6 +149,19 @@ func (l *loss) answerLate(returned Records, province string, heard []string) (is
 		}
 	}
 	return false
+}
+
+// checkRepetition sends an answer again, as a province does if its connection ends before it has followed. That must
+// leave each decided tag as it is.
+func (l *loss) checkRepetition(returned Records, province string, heard []string) {
+	before := l.restored.Snapshot()
+	l.answerLate(returned, province, heard)
+
+	for _, tag := range tags {
+		if !recovery.IsUndecided(recordOf(before, tag)) && recovery.IsUndecided(recordOf(l.restored.Snapshot(), tag)) {
+			l.t.Fatalf("%s is undecided, since %s has repeated its answer", tag, province)
+		}
+	}
 }
 
 // knownTree returns the tree as the restored headquarters knows it when some provinces have been heard.
