@@ -126,7 +126,7 @@ func (n *Node) remindRequests(welcome *treev1.Welcome) (requests []*treev1.Remin
 	relation, commonRevision := relateEpochs(snap, welcome)
 	// The records of a rival are returned only while the parent's restore is not finished.
 	if relation == ancestorEpoch || (relation == rivalEpoch && welcome.GetRecovering()) {
-		for _, batch := range lost.InOrder(lostRecords(snap, commonRevision, welcome)) {
+		for _, batch := range lost.InOrder(snap, lostRecords(snap, commonRevision, welcome)) {
 			requests = append(requests, n.splitIntoRemindRequests(batch)...)
 		}
 	}

@@ -13,23 +13,45 @@ import (
 //
 // The first batch begins with the purges that have taken effect, so that no image returns with the other records. The
 // second has the suspended purges. They would take effect if they arrived before the records that keep their images.
-func InOrder(records []*catalogv1.Record) [2][]*catalogv1.Record {
-	var effective, others, suspended []*catalogv1.Record
+// Headquarters may know such a purge already, so those records also come before the others, which may drop the image.
+// snap is the child's catalog.
+func InOrder(snap *catalog.Snapshot, records []*catalogv1.Record) [2][]*catalogv1.Record {
+	var effective, suspending, others, suspended []*catalogv1.Record
 	for _, rec := range records {
 		switch {
 		case isSuspended(rec):
 			suspended = append(suspended, rec)
 		case catalog.IsPurge(rec):
 			effective = append(effective, rec)
+		case suspendsPurge(snap, rec):
+			suspending = append(suspending, rec)
 		default:
 			others = append(others, rec)
 		}
 	}
-	return [2][]*catalogv1.Record{append(pinsFirst(effective), others...), pinsFirst(suspended)}
+	return [2][]*catalogv1.Record{slices.Concat(pinsFirst(effective), suspending, others), pinsFirst(suspended)}
 }
 
 func isSuspended(purge *catalogv1.Record) bool {
 	return len(purge.GetLifecycle().GetPurgeSuspended()) > 0
+}
+
+// suspendsPurge reports whether a record gives some group an image whose purge is suspended in snap.
+func suspendsPurge(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
+	digests := []string{catalog.TagDigest(rec)}
+	for _, release := range rec.GetReleases() {
+		if len(release.GetGroups()) > 0 {
+			digests = append(digests, release.GetTarget().GetDigest())
+		}
+	}
+
+	return slices.ContainsFunc(digests, func(digest string) bool {
+		if digest == "" {
+			return false
+		}
+		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
+		return isSuspended(pin)
+	})
 }
 
 // pinsFirst sorts purges. Those of pins prove the purge of an image that a tag still has in the backup.

@@ -78,6 +78,12 @@ func TestRestore_Cases(t *testing.T) {
 			backup:   2, north: 1, city: 0, south: 4, late: []string{south, north},
 		},
 		{
+			name: "a late answer settles the tag that suspends a purge, and has another tag of that image",
+			commands: "push live D, push live A, promote live D hq/north, purge-image - D, " +
+				"promote next D hq/south, advance next",
+			backup: 1, north: 4, city: 4, south: 6, early: []string{north}, late: []string{south},
+		},
+		{
 			name:     "a tag moves away from an image whose purge is suspended",
 			commands: "push live A, push next A, purge-image - A, push live B",
 			backup:   3, north: 3, city: 3, south: 4, early: []string{north}, late: []string{south},

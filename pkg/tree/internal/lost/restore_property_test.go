@@ -205,7 +205,7 @@ func (l *loss) answerOf(province string) (calls [][]*catalogv1.Record) {
 		records = append(records, catalog.WithSignature(catalog.Within(rec, province), &catalogv1.Signature{Epoch: oldEpoch}))
 	}
 
-	for _, batch := range InOrder(records) {
+	for _, batch := range InOrder(l.history[l.reached[province]], records) {
 		calls = slices.AppendSeq(calls, slices.Chunk(batch, l.partSize))
 	}
 	return calls
