@@ -36,7 +36,15 @@ func (s *sim) fault(r *rand.Rand, at *group, lock, what string, inject, heal fun
 func crashAgent(s *sim, r *rand.Rand) action {
 	t, powerOff := pick(r, s.sites...), r.IntN(2) == 0
 	what := map[bool]string{true: "power off ", false: "kill "}[powerOff] + t.name
-	return s.lasting(r, t.group, t.name, what, &t.agentDown, func() { t.crash(powerOff) }, t.boot)
+	crash := func() {
+		t.crash(powerOff)
+		s.locked(func() { t.isPoweredOff = powerOff })
+	}
+	boot := func() {
+		s.locked(func() { t.isPoweredOff = false })
+		t.boot()
+	}
+	return s.lasting(r, t.group, t.name, what, &t.agentDown, crash, boot)
 }
 
 // crashWhileWriting kills an agent when its registry has carried out a write, and the response is on its way.

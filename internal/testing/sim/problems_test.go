@@ -63,7 +63,11 @@ func (t *site) checkListed(reader *group, tree *adminv1.TreeResponse, m *adminv1
 		}
 	}
 
-	require("the dead agent", t.agentDown)
+	if t.isPoweredOff && !t.agentDown.IsZero() {
+		require("the dead machine", t.agentDown.Add(linkCheckDelay)) // its links are silent
+	} else {
+		require("the dead agent", t.agentDown)
+	}
 	if reader != g && !g.fallback && !g.linkDown.IsZero() {
 		require("the broken link", g.linkDown.Add(linkCheckDelay))
 	}

@@ -127,6 +127,8 @@ type site struct {
 	tagsAtLoss map[string]string
 	// agentDown and registryDown are the starts of faults that last; zero without one.
 	agentDown, registryDown time.Time
+	// isPoweredOff is set if the fault that began at agentDown has closed no connection.
+	isPoweredOff bool
 	// logRefused is when a write to the raft log first failed, during a fault that lasts.
 	logRefused atomic.Pointer[time.Time]
 }
