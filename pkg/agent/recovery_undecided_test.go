@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -73,6 +74,35 @@ func testRecoveryFixPassesALostImage(t *testing.T) {
 	waitAllServe("app/web:live", fix, hq, gd, sz, hn)
 
 	requireNoRollback(hq, release.id, "hq", "hq/gd")
+}
+
+// The printed command names a candidate by its digest. The tag latest once had it, and headquarters lacks its content.
+func TestRecovery_ChoosesImageThatLatestHad(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, gd, _, hn := startSignedTree(t)
+		hq.stopLink("hq/gd", "hq/hn")
+		candidate := hq.push("app/web:latest", image(100, 1))
+		hq.waitRefStatus("app/web:latest", "hq", inState("delivered"))
+		hq.push("app/web:latest", image(100, 1))
+		hq.waitRefStatus("app/web:latest", "hq", inState("delivered"))
+		saved := hq.saveCatalog()
+
+		hn.stop()
+		hq.promote("app/web:latest@"+candidate, "1.0", everyGroup)
+		eventually(t, "the province has the record", func() error {
+			if _, ok := gd.agent.Node.Catalog().Get(catalog.Ref{Repository: "app/web", Tag: "1.0"}); !ok {
+				return errors.New("it has none")
+			}
+			return nil
+		})
+		hq.destroy()
+		hq.startEmpty()
+		hq.restoreCatalog(saved)
+		hq.requireUndecided(1)
+
+		_, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/web@" + candidate}, As: "1.0"})
+		must(t, err)
+	})
 }
 
 // requireNoRollback orders a rollback, which must not count some groups as done.

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/agent/internal/model/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -18,6 +20,7 @@ import (
 // if the name lacks them. The cases are:
 //
 //   - The name has a tag. That tag must have the digest, except in a promotion.
+//   - The request promotes to an undecided tag, which offers the digest. That tag is chosen.
 //   - The request is a promotion, and the tag "latest" has or had the digest. That tag is chosen.
 //   - Otherwise the one ref that has the digest is chosen. It is an error if several have it.
 func (n nameResolver) resolveDigest(repository, tag, digest string) (string, string, error) {
@@ -26,6 +29,12 @@ func (n nameResolver) resolveDigest(repository, tag, digest string) (string, str
 			return "", "", err
 		}
 		return repository, tag, nil
+	}
+
+	// After a restore, headquarters may lack the content. Only a record that has the image now can then describe it.
+	moved, _ := n.snap.Get(catalog.Ref{Repository: repository, Tag: n.promoteAs})
+	if n.use == usePromote && recovery.IsUndecided(moved) && desired.HasContent(moved, digest) {
+		return repository, n.promoteAs, nil
 	}
 
 	latest, hasLatest := n.snap.Get(catalog.Ref{Repository: repository, Tag: "latest"})
