@@ -127,8 +127,11 @@ func (n *newest) addPromotion(snap *catalog.Snapshot, current *catalogv1.Record,
 	// A rollout stays unless the child has seen its end. What people have decided since the restore stays, too.
 	history := recovery.HistoryOf(snap)
 	isActive := snap.ActiveRollout(catalog.RefOf(current)) != nil
-	keepsRollout := isActive && (hasSameRollout(current, n.record) || isDecidedAnew(history, current))
-	if keepsRollout || n.isRolledBackSince(history, current, digest) {
+	mayContinue := hasSameRollout(current, n.record) || isDecidedAnew(history, current)
+	if isActive && mayContinue {
+		return nil
+	}
+	if n.isRolledBackSince(history, current, digest) {
 		return nil
 	}
 
